@@ -8,7 +8,7 @@ mod verdicts;
 use crate::console::Console;
 use crate::divergence::{alter_values, start_counters};
 use crate::{SHORT_TIMEOUTS, cluster, repository_path};
-use concur_client::admin::Cause;
+use concur_directory::health::Cause;
 use concur_testkit::{Cluster, CommandExt, StartMode, http, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -7,11 +7,11 @@ mod pause;
 mod shards;
 
 use crate::{binary, concur};
-use concur::apply::QuorumChoice;
 use concur::{RoundTrips, Scenario, System};
 use concur_client::admin::Admin;
 use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule};
 use concur_client::{Level, Options, Store};
+use concur_directory::QuorumChoice;
 use concur_lab::Search;
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};

@@ -11,6 +11,7 @@ use concur::{Document, Finding, System, ValidationError};
 use concur_client::admin::{self, ApplyOptions};
 use concur_core::internal::pluralise;
 use concur_deploy::Deployment;
+use concur_directory::apply::StartRollout;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -5,3 +5,4 @@
 pub(crate) mod console;
 pub(crate) mod insight;
 pub(crate) mod status;
+mod top_requests;

@@ -16,12 +16,11 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::flag_sources::FlagSources;
 use bytes::Bytes;
 use clap::{Arg, Args, Subcommand};
-use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{Admin, Goal};
-use concur_client::directory::{
-    ClusterView, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceUpdate, NewRoute, Placement, RouteView,
-};
+use concur_client::directory::{ClusterView, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceUpdate, NewRoute, Placement};
 use concur_core::internal::pluralise;
+use concur_directory::RouteView;
+use concur_directory::shard_names::fold_shard_messages;
 use serde_json::json;
 use std::ffi::OsString;
 

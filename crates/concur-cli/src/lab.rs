@@ -346,7 +346,7 @@ impl SearchArgs {
             lines.push(format!("{} = {}", json!(place.trim()), json!(weight)));
         }
         // In a file, a single city would be the user's own site.
-        if matches!(&places[..], [only] if concur::places::find(only).is_some()) {
+        if matches!(&places[..], [only] if concur_regions::places::find(only).is_some()) {
             lines.push("[candidates]\nsurvive = \"region\"".into());
         }
         if !self.needs.is_empty() {

@@ -35,30 +35,24 @@ mod recovery;
 mod restore;
 mod store;
 
-pub use access::operators::{Credential, Operator, OperatorList, OperatorRole};
+pub use access::operators::{Credential, OperatorRole};
 pub use access::users::{AuthReport, AuthUpdate, Users};
 pub use apply::ApplyOptions;
 pub use backup::cut::CutId;
 pub use backup::job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
 pub use backup::removal::BackupToRemove;
-pub use backup::snapshot::files::check_local_path;
 pub use backup::snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use certificates::NodeCertificates;
-pub use concur::apply::{Consent, Observed, Plan};
-pub use concur::membership::{ChangeError, Configuration, Newcomer};
-#[doc(hidden)]
-pub use concur_backup::files::write_report;
-pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo, UnconfirmedRevival};
+pub use concur::membership::Newcomer;
+pub use concur_backup::{BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, StoredBackup};
+pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo};
 pub use concur_core::MemberState;
 pub use concur_directory::Goal;
-pub use concur_directory::alarms::divergence_alarm;
-pub use concur_directory::health::{Cause, QuorumLoss, ReportedFinding};
-pub use concur_directory::recovery::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};
+pub use concur_directory::health::QuorumLoss;
+pub use concur_directory::recovery::RecoveryPlan;
 pub use concur_measure::ClusterMeasurements;
-pub use concur_proto::concur::admin::v1::{
-    Certificate, KeyOperation, LoadedCertificates, RequestRecord, RequestsRequest, UsageGroup, UsageRequest, UsageResponse,
-};
+pub use concur_proto::concur::admin::v1::{RequestsRequest, UsageRequest};
 pub use connection::connector::Notice;
 pub(crate) use connection::connector::{Connector, MEMBER_STATUS_TIMEOUT};
 pub use connection::response_metadata::ResponseMetadata;
@@ -69,26 +63,16 @@ pub use erasure::{EraseOptions, Erasure, NothingErased};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;
 pub use health::alarms::Alarms;
-pub use health::requests::{GapKind, RequestEvent, RequestGap, RequestStream, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
+pub use health::requests::{GapKind, RequestEvent, RequestGap, RequestStream};
 pub use health::status::{ClusterStatus, NodeStatus};
 pub use health::verdict::{Issue, Verdict};
 pub use keyspace::copy::{CopyOptions, CopyReport};
-pub use keyspace::transactions::{PartState, PreparedPart, RecoveredPart};
 pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, ShardResults, ShardStatus};
 pub use placement::member_list::{ListedMember, MemberList};
 pub use placement::reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
-pub use recovery::directory::DirectoryRecovery;
 pub use restore::{PlannedRestore, RestoreOptions, RestoreReport};
 pub use store::client::StoreClient;
 pub use store::defragmentation::Defragmentation;
-
-/// The parts of [`ClusterMeasurements`].
-pub mod measure {
-    pub use concur_measure::{
-        Latencies, MemberView, NamespaceMeasurements, NamespaceRules, NodeMeasurements, RegionTraffic, RoundTrip, Traffic, UnreachableNode,
-        WorkloadCounters,
-    };
-}
 
 /// Calls to etcd's API, which Concur and etcd itself serve; see [`Admin::connect`].
 pub mod etcd {

@@ -19,21 +19,11 @@ use std::time::{Duration, Instant};
 use transport::{AttemptError, DirectoryReply, SendOptions};
 
 pub use concur_directory::{
-    AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
-    DirectoryRequest, ErasureBacklog, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView,
-    NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute,
-    NodeState, NodeView, Origin, Outage, Placement, PlannedMove, QuorumChoice, RegionChange, RegionRule, RegionView, RouteView,
-    SuccessionView, Survival, TieBreakView, VerifiedLog, check_txn_scope_name,
-};
-
-pub use concur_directory::{
-    BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, UNLISTED_BACKUPS_ID, UndoneErasure, UndoneErasures, UnknownErasures,
-    format_backup_id, format_utc, parse_backup_id,
+    AuditEntry, AuditEvent, ClusterView, DirectoryError, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceSettings, NamespaceState,
+    NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Placement, QuorumChoice, RegionRule, Survival,
 };
 
 pub use concur_directory::apply::Consent;
-#[doc(hidden)]
-pub use concur_directory::{DEFAULT_GRACE, tenant_name};
 
 /// How long the other nodes may take to contradict a node that reaches no quorum.
 const QUORUM_SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
@@ -141,7 +131,7 @@ impl Directory {
         Ok(NamespaceChange::Remove { force }.into_request(name, id))
     }
 
-    /// Reads the audit log, which [`History::replay`] interprets, and the cluster's state at its end. If the cluster has no directory, the
+    /// Reads the audit log, which [`History::replay`](concur_directory::History::replay) interprets, and the cluster's state at its end. If the cluster has no directory, the
     /// entries describe the responding node's namespaces, and have no times.
     ///
     /// # Errors

@@ -75,7 +75,6 @@ pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
 pub use concur_kv_api::{Change, KeyValueStore, Stamp, Stamped, Watch, Watcher};
 pub use concur_kv_api::{ClientError, Failure};
-pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use erasure::Erased;
 pub use keyspace::{Keyspace, Pages};
 pub use lease::Lease;

@@ -4,7 +4,4 @@
 
 // Every name here is a promise to users, so add one only if a public signature or the manual needs it.
 
-pub use concur_tls::{
-    CertificateSummary, Connector, Dialer, InProcessEndpoint, LoadedCertificates, LocalMember, Stream, TlsError, TlsOptions, TlsPolicy,
-    Validity, Version,
-};
+pub use concur_tls::{Dialer, InProcessEndpoint, TlsError, TlsOptions, TlsPolicy, Version};

@@ -12,7 +12,7 @@ use concur_tree::native::{CREATED_EVENT, encode_request, inherit_acls};
 use concur_tree::{Operation, Reply};
 
 pub use concur_tree::native::{CreatedNode, ListOptions, NewNode, NodeData, Page, Rejection, digest_token};
-pub use concur_tree::{Acl, Identity, ListEntry, NodeKind, Outcome, Permissions, Read, Stat, TreeError, Write, Zxid, validate_path};
+pub use concur_tree::{Acl, Identity, ListEntry, NodeKind, Outcome, Permissions, Read, Stat, TreeError, Write, Zxid};
 
 /// A client of a tree. Each write is applied at most once, even if the client has to resend it.
 ///

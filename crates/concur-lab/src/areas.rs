@@ -32,10 +32,10 @@ mod tests {
     fn every_suggested_place_is_known_and_no_area_is() {
         for (names, examples) in AREAS {
             for name in names {
-                assert_eq!(concur::places::position(name), None, "{name}");
+                assert_eq!(concur_regions::places::position(name), None, "{name}");
             }
             for example in examples {
-                assert!(concur::places::position(example).is_some(), "{example}");
+                assert!(concur_regions::places::position(example).is_some(), "{example}");
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Cities and countries have clients but no machines. This module finds the cloud regions that serve them.
 
 use concur::directory::Survival;
-use concur::regions::{self, CloudRegion};
-use concur::{FailureDomain, Namespace, RoundTrips, Scenario, places};
+use concur::{FailureDomain, Namespace, RoundTrips, Scenario};
+use concur_regions::{CloudRegion, places};
 
 /// The fewest regions that survive the loss of one.
 const HOSTS_MIN: usize = 3;
@@ -77,22 +77,22 @@ pub(crate) fn nearest_hosts(scenario: &Scenario) -> Vec<String> {
 /// The regions of a provider that any account can use.
 pub(crate) fn public_regions(provider: &str) -> impl Iterator<Item = &'static CloudRegion> {
     let is_restricted = |id: &str| RESTRICTED_PREFIXES.iter().any(|prefix| id.starts_with(prefix));
-    regions::all().iter().filter(move |region| region.provider == provider && !is_restricted(region.id))
+    concur_regions::all().iter().filter(move |region| region.provider == provider && !is_restricted(region.id))
 }
 
 /// Whether the catalog puts a region into a jurisdiction that the file defines itself, as it puts Canada into a `CA` for California.
 pub(crate) fn widens_jurisdiction(scenario: &Scenario, region: &CloudRegion) -> bool {
-    let is_named = || scenario.region_names().any(|name| regions::find(name) == Some(region));
+    let is_named = || scenario.region_names().any(|name| concur_regions::find(name) == Some(region));
     scenario.system.regions.values().any(|declared| region.is_in(&declared.jurisdiction)) && !is_named()
 }
 
 /// A region's city, or its ID if the city means another provider's region.
 pub(crate) fn familiar_name(region: &CloudRegion) -> String {
-    region.aliases.first().copied().filter(|alias| regions::find(alias) == Some(region)).unwrap_or(region.id).into()
+    region.aliases.first().copied().filter(|alias| concur_regions::find(alias) == Some(region)).unwrap_or(region.id).into()
 }
 
 fn cloud_region(name: &str) -> Option<&'static CloudRegion> {
-    regions::find(name).or_else(|| regions::find_by_zone(name))
+    concur_regions::find(name).or_else(|| concur_regions::find_by_zone(name))
 }
 
 fn extend_distinct<T: PartialEq>(list: &mut Vec<T>, items: impl Iterator<Item = T>, length_max: usize) {

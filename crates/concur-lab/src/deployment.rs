@@ -6,9 +6,9 @@ use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace, node_regi
 use crate::placements::RankedCandidate;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::directory::Survival;
-use concur::regions::canonical_name;
 use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
 use concur_core::internal::fnv1a;
+use concur_regions::canonical_name;
 use std::path::PathBuf;
 
 const DATA_DIR: &str = "concur-data";

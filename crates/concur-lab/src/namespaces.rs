@@ -13,8 +13,8 @@ use crate::successive_halving::SearchError;
 use crate::text::{error_finding, infeasible_error, join_list, limit_error};
 use crate::volume_choice::VolumeChoice;
 use concur::directory::Survival;
-use concur::regions::canonical_name;
 use concur::{Api, Goals, Namespace, NamespaceKind, NamespaceScenario, Objective, Order, Quorums, Scenario, ValidationError, Workload};
+use concur_regions::canonical_name;
 
 /// A namespace other than the default one, and the candidate chosen for it.
 #[derive(Debug, Clone)]
@@ -314,7 +314,7 @@ fn jurisdiction_error(namespace: &Namespace) -> ValidationError {
     let problem =
         format!("`{}` must stay in the jurisdiction {jurisdiction}, and no region that may hold replicas lies there", namespace.name);
     let examples =
-        concur::regions::all().iter().filter(|region| region.is_in(jurisdiction)).take(3).map(|region| format!("`{}`", region.id));
+        concur_regions::all().iter().filter(|region| region.is_in(jurisdiction)).take(3).map(|region| format!("`{}`", region.id));
     let fix = match join_list(examples, "and").as_str() {
         "" => format!(
             "write `jurisdiction = {jurisdiction:?}` under `[regions.NAME]`; cloud regions are known to lie in `EU`, `EEA` and their countries, such as `DE`"

@@ -12,8 +12,8 @@ use crate::namespaces::{is_constrained, namespace_space};
 use crate::placements::{concentrates_risk, distinct_templates};
 use crate::search_space::{SearchSpace, score};
 use crate::text::to_ms;
-use concur::regions::{self, CloudRegion};
 use concur::{Objective, RoundTripSource, RoundTrips};
+use concur_regions::CloudRegion;
 
 /// Regions this near to each other may fail together.
 pub(crate) const NEIGHBOURHOOD_KM: f64 = 100.0;
@@ -69,12 +69,12 @@ impl SearchSpace<'_> {
         let home = taken.iter().copied().rev().max_by_key(popularity);
         let Some(home) = home.filter(|_| scenario.candidates.regions.is_empty()) else { return Vec::new() };
 
-        let zoned_regions = self.places.names.iter().filter_map(|name| regions::find_by_zone(name));
+        let zoned_regions = self.places.names.iter().filter_map(|name| concur_regions::find_by_zone(name));
         let mut names: Vec<String> = zoned_regions.flat_map(zone_names).collect();
         // Zones of a single region describe a regional system.
         let is_regional = !names.is_empty() && taken.iter().all(|region| *region == home) && scenario.candidates.survive.is_none();
         let uses_ids = self.places.names.iter().any(|name| name.starts_with(home.id));
-        for region in regions::all().iter().filter(|region| !is_regional && partition(region) == partition(home)) {
+        for region in concur_regions::all().iter().filter(|region| !is_regional && partition(region) == partition(home)) {
             if !widens_jurisdiction(scenario, region) && taken.iter().all(|other| other.distance_km(region) >= NEIGHBOURHOOD_KM) {
                 names.push(if uses_ids { region.id.into() } else { familiar_name(region) });
                 taken.push(region);
@@ -92,7 +92,7 @@ pub(crate) fn partition(region: &CloudRegion) -> (&str, Option<&str>) {
 /// The usual names of a region's three zones. The catalog does not list zones, and a few regions skip a letter.
 fn zone_names(region: &CloudRegion) -> Vec<String> {
     let names = ["a", "b", "c", "-a", "-b", "-c", "-1", "-2", "-3"].map(|suffix| format!("{}{suffix}", region.id));
-    names.into_iter().filter(|name| regions::find_by_zone(name) == Some(region)).collect()
+    names.into_iter().filter(|name| concur_regions::find_by_zone(name) == Some(region)).collect()
 }
 
 /// The merit of a placement; lower is better.

@@ -207,7 +207,7 @@ fn keep_deployed_nodes(system: &mut System, stated: &System) {
     }
     system.quorum_size = system.members.len();
 
-    let is_needed = |name: &String| stated.regions.contains_key(name) || concur::regions::find(name).is_none();
+    let is_needed = |name: &String| stated.regions.contains_key(name) || concur_regions::find(name).is_none();
     system.regions.retain(|name, _| is_needed(name));
 }
 
@@ -270,7 +270,7 @@ fn primary_voters(stated: &System, regions: &[String]) -> Vec<String> {
 /// It spreads voters evenly over the regions that the rule allows, and then over their zones. A narrower rule would make that true more
 /// often, but would also keep the cluster from repairing the namespace elsewhere.
 fn is_determined(system: &System, namespace: &Namespace, design: &Design) -> bool {
-    let domains = system.failure_domains();
+    let domains = concur_directory::FailureDomains::from(system);
     let mut voters_by_label = BTreeMap::<&str, usize>::new();
     for member in system.members.iter().filter(|member| allows_region(system, namespace, &member.region)) {
         voters_by_label.insert(&member.region, design.regions.iter().filter(|region| **region == member.region).count());

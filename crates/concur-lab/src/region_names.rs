@@ -1,7 +1,7 @@
 //! The names that a scenario's regions have in a cluster, whose directory accepts fewer names than the lab.
 
-use concur::regions::canonical_name;
 use concur::{FailureScenario, Member, Region, Scenario};
+use concur_regions::canonical_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The new name of each region that needs one. The regions of `members` already exist, and keep any name.
@@ -72,7 +72,7 @@ fn cluster_spelling(name: &str) -> String {
     if !is_valid_name(name) {
         return to_valid_name(canonical_name(name));
     }
-    if concur::regions::find(name).is_some() { name.to_ascii_lowercase() } else { name.into() }
+    if concur_regions::find(name).is_some() { name.to_ascii_lowercase() } else { name.into() }
 }
 
 /// A name that the directory accepts. Characters outside ASCII become their codes.

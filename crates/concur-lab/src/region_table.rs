@@ -3,8 +3,8 @@
 use crate::areas::area_finding;
 use crate::client_places::nearest_hosts;
 use crate::text::{error_finding, join_list, limit_error, to_ms};
-use concur::regions::{self, canonical_name};
-use concur::{Finding, Link, RoundTripSource, RoundTrips, Scenario, ValidationError, places};
+use concur::{Finding, Link, RoundTripSource, RoundTrips, Scenario, ValidationError};
+use concur_regions::{canonical_name, places};
 use concur_simulator::latency::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -74,8 +74,8 @@ impl RegionTable {
     }
 
     /// The cloud region that has this index, or that contains the zone with it.
-    pub(crate) fn cloud_region(&self, index: usize) -> Option<&'static regions::CloudRegion> {
-        regions::find(&self.names[index]).or_else(|| regions::find_by_zone(&self.names[index]))
+    pub(crate) fn cloud_region(&self, index: usize) -> Option<&'static concur_regions::CloudRegion> {
+        concur_regions::find(&self.names[index]).or_else(|| concur_regions::find_by_zone(&self.names[index]))
     }
 
     /// The latitude and longitude of a region, if it is a known one, or a city or country.
@@ -185,7 +185,7 @@ fn distinct_region_names(scenario: &Scenario) -> Result<Vec<String>, ValidationE
 
 fn unknown_round_trip_finding(a: &str, b: &str) -> Finding {
     let mut unknown_names = [a, b].into_iter().filter(|name| places::position(name).is_none());
-    let suggestion = unknown_names.find_map(|name| regions::suggest(name).or_else(|| places::suggest(name)));
+    let suggestion = unknown_names.find_map(|name| concur_regions::suggest(name).or_else(|| places::suggest(name)));
     let suggestion = suggestion.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     let fix = format!(
         "write `[[link]]` with `between = [{a:?}, {b:?}]` and `round_trip = \"80 ms\"`, pass a table with `--topology`, or use a cloud's \

@@ -135,7 +135,7 @@ impl<'s> SearchSpace<'s> {
             jurisdiction: String::new(),
             workload: scenario.workload.clone(),
             goals: scenario.system.goals,
-            domains: scenario.system.failure_domains(),
+            domains: concur_directory::FailureDomains::from(&scenario.system),
             survives_either_region: false,
             p99_max: candidates.p99_max,
             named_count: region_table.names.len(),

@@ -53,7 +53,7 @@ impl SearchSpace<'_> {
 
     /// The country of a cloud region, a zone or a city.
     pub(crate) fn country(&self, place: usize) -> Option<&'static str> {
-        let of_city = || concur::places::find(&self.places.names[place]).map(|city| city.country);
+        let of_city = || concur_regions::places::find(&self.places.names[place]).map(|city| city.country);
         self.places.cloud_region(place).map(|region| region.country).or_else(of_city)
     }
 
@@ -85,7 +85,7 @@ pub(crate) fn recommended_survival(stated: &System, recommendation: &Recommendat
         return Survival::Node;
     }
 
-    let domains = stated.failure_domains();
+    let domains = concur_directory::FailureDomains::from(stated);
     let meets = |survival| domains.meets(recommendation.regions.iter().map(String::as_str), survival);
     if meets(Survival::Region) {
         Survival::Region
@@ -119,7 +119,7 @@ pub(crate) fn unmet_survival_warning(space: &SearchSpace<'_>, recommendation: &R
 /// What the user must do so that voters in one region survive the loss of a zone, if the recommendation does not name their zones.
 pub(crate) fn unnamed_zones_note(stated: &System, recommendation: &Recommendation) -> Option<String> {
     let Recommendation { namespace, regions, .. } = recommendation;
-    let domains = stated.failure_domains();
+    let domains = concur_directory::FailureDomains::from(stated);
     let is_shared = |region: &String| regions.iter().filter(|other| *other == region).count() > 1;
     let has_unnamed_zones = regions.iter().any(|region| is_shared(region) && !domains.is_zone(region));
 

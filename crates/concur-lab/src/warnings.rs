@@ -17,9 +17,9 @@ use crate::survival::unmet_survival_warning;
 use crate::text::{format_latency, format_latency_difference, to_ms};
 use crate::verdict::subjects::SUBJECT;
 use crate::verdict::table::stops_with_a_region;
-use concur::regions::{self, CloudRegion};
 use concur::{Api, Candidates, Namespace, Quorums, RoundTripSource, RoundTrips, Scenario, System};
 use concur_core::internal::pluralise;
+use concur_regions::CloudRegion;
 use std::collections::BTreeMap;
 
 impl Comparison<'_> {
@@ -229,7 +229,7 @@ fn domestic_advice(country: &str) -> String {
 /// The best third region of the same provider and jurisdiction, and by how many ms it changes the mean latency.
 fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_regions: [usize; 2]) -> Option<(String, f64)> {
     let (names, candidate, links) = (&space.places.names, &result.ranked.candidate, &space.scenario.system.links);
-    let [first, second] = [regions::find(&names[used_regions[0]])?, regions::find(&names[used_regions[1]])?];
+    let [first, second] = [concur_regions::find(&names[used_regions[0]])?, concur_regions::find(&names[used_regions[1]])?];
     let is_allowed = |region: &&CloudRegion| {
         let is_in_jurisdiction = space.jurisdiction.is_empty() || region.is_in(&space.jurisdiction);
         partition(region) == partition(first)
@@ -256,7 +256,7 @@ fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_reg
         let is_estimate = matches!(RoundTrips::new(links).between(first.id, third.id)?.source, RoundTripSource::Estimated { .. });
         Some((is_estimate, best, third))
     };
-    let options = regions::all().iter().filter(is_allowed).filter_map(evaluate);
+    let options = concur_regions::all().iter().filter(is_allowed).filter_map(evaluate);
     let (_, best, third) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
 
     // The region is named as the rest of the verdict would name it.

@@ -22,20 +22,15 @@ mod retirement;
 mod tests;
 mod text;
 
-pub use concur_directory::QuorumChoice;
-pub use concur_directory::apply::{Action, Consent, Difference, Layout, PlannedChange, Replica, Risk, Step, Subject, Tolerance};
-#[doc(hidden)]
-pub use concur_directory::apply::{ChangePlan, Instruction, Observation, Rollout};
+pub use concur_directory::apply::{Action, Consent, PlannedChange, Risk, Step, Subject};
+use concur_directory::apply::{ChangePlan, ClusterSpec, Replica, Rollout, StartRollout, forecast_moves, plan_changes};
 pub use error::Error;
 pub use latency::{LatencyChange, WriteLatency};
 pub use moves::Move;
 pub use observed::Observed;
-#[doc(hidden)]
-pub use observed::merge_listing;
 pub use restarts::{Restart, SettingChange};
 
 use crate::{Document, System, ValidationError};
-use concur_directory::apply::{ClusterSpec, forecast_moves, plan_changes};
 use retirement::Retirement;
 use std::collections::BTreeSet;
 
@@ -86,7 +81,8 @@ pub struct Plan {
 /// # Examples
 ///
 /// ```
-/// use concur::{Observed, Optimistic, System};
+/// use concur::apply::{Observed, plan};
+/// use concur::{Optimistic, System};
 ///
 /// let running = System::from_toml(
 ///     r#"
@@ -101,11 +97,11 @@ pub struct Plan {
 /// )?;
 /// // For a real cluster, `concur_client::Admin::observe` returns this value.
 /// let observed = Observed::of(&running)?;
-/// assert!(concur::plan(&running, &observed)?.is_empty());
+/// assert!(plan(&running, &observed)?.is_empty());
 ///
 /// let mut desired = running.clone();
 /// desired.namespaces[0].decision_making = Some(Optimistic::EPaxos.into());
-/// let plan = concur::plan(&desired, &observed)?;
+/// let plan = plan(&desired, &observed)?;
 ///
 /// assert_eq!(plan.steps().map(ToString::to_string).collect::<Vec<_>>(), ["switch orders to epaxos"]);
 /// assert!(plan.consents().is_empty());
@@ -183,14 +179,12 @@ impl Plan {
     pub fn system(&self) -> &System {
         &self.system
     }
+}
 
-    /// Starts to carry the plan out.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a consent is missing, or if a change has an obstacle.
-    #[doc(hidden)]
-    pub fn rollout(&self, granted: &[Consent]) -> Result<Rollout, Error> {
+impl StartRollout for Plan {
+    type Error = Error;
+
+    fn rollout(&self, granted: &[Consent]) -> Result<Rollout, Error> {
         Rollout::new(self.spec.clone(), self.approved.clone(), granted, crate::find)
             .map_err(|error| Error::in_system(error, &self.system, &[]))
     }

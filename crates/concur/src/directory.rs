@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 pub use concur_directory::{
-    ClusterView, DirectoryError, DirectoryRequest, ErasureBacklog, ErasureView, KeyspaceChange, KeyspaceView, NamespaceSettings,
-    NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement,
-    PlannedMove, QuorumChoice, RegionRule, RegionView, RouteView, SuccessionView, Survival, TieBreakView,
+    ClusterView, DirectoryError, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceSettings, NamespaceState, NamespaceUpdate,
+    NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Placement, QuorumChoice, RegionRule, Survival,
 };
 
 /// Why a request to the [`Directory`] has failed.

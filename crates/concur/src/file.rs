@@ -2,6 +2,5 @@
 
 pub(crate) mod schema;
 pub(crate) mod serialize;
-pub(crate) mod spelling;
 pub(crate) mod toml_reader;
 pub(crate) mod toml_writer;

@@ -28,7 +28,7 @@
 //! | put, get, delete and watch | [`Store`], from [`Cluster::store_at`] |
 //! | change the protocol | [`Cluster::switch`] |
 //! | change namespaces, voters, quorums and settings | [`Cluster::apply`] |
-//! | review such a change without a cluster | [`plan`] |
+//! | review such a change without a cluster | [`apply::plan`] |
 //! | replicate your own state machine | [`typed::Machine`] |
 //! | start it, or one member for each process | [`Builder`] |
 //! | follow a member's leader and role | [`RunningMember`] |
@@ -50,43 +50,27 @@ pub mod directory;
 mod file;
 pub mod kv;
 #[cfg(feature = "serve")]
-#[doc(hidden)]
-pub mod log_loss;
-#[cfg(feature = "serve")]
 pub mod offline;
-pub mod places;
 mod prediction;
-pub mod regions;
-#[cfg(feature = "serve")]
-#[doc(hidden)]
-pub mod restart_risk;
-#[doc(hidden)]
-pub mod shard_names;
 mod start;
 mod system;
 pub mod tree;
 pub mod typed;
 mod validation;
 
-pub use apply::{Observed, Plan, plan};
 pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
-pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
-pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
+pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, ReplicaId, StateMachine, Strategy};
 pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{ErrorMessage, Remedy};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
-#[cfg(feature = "serve")]
-pub use concur_http::{HttpRules, ServeLimits};
-pub use concur_kv::{Kv, KvError, Retention};
-pub use concur_kv_service::ETCD_VERSION;
+pub use concur_kv::{KvError, Retention};
 #[cfg(feature = "serve")]
 pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
 pub use concur_node::handle::{
-    Answer, ClientId, GroupStatus, Handle, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,
-    SnapshotSource, Stamp, TokenRefused,
+    Answer, GroupStatus, Handle, MemberState, ReadOptions, ReconfigureError, Refused, Reply, Session, Stamp, TokenRefused,
 };
 pub use concur_node::{GroupView, NodeError};
 pub use prediction::comparison::Comparison;
@@ -100,7 +84,7 @@ pub use cluster::store::Store;
 pub use concur_kv_api::{ClientError, KeyValueStore};
 #[cfg(feature = "serve")]
 pub use concur_tls::InProcessEndpoint;
-pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
+pub use concur_tls::{TlsOptions, TlsPolicy, Version};
 pub use file::toml_reader::Document;
 pub use prediction::prices::Prices;
 pub use prediction::round_trips::{RoundTrip, RoundTripSource, RoundTrips};
@@ -130,23 +114,14 @@ pub use validation::{REQUEST_BYTES_MAX, Report};
 
 /// Group membership and online reconfiguration; see [`Handle::reconfigure`].
 pub mod membership {
-    pub use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
-}
-
-#[cfg(feature = "serve")]
-pub use concur_server::{RootResetError, reset_root_password};
-
-#[cfg(feature = "serve")]
-#[doc(hidden)]
-pub mod saved_files {
-    pub use concur_backup::files::{Access, PendingDirectory, PendingFile, StagingArea, write_report};
+    pub use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Role};
 }
 
 /// The options with which a member serves trees to ZooKeeper's clients.
 pub mod zookeeper {
     pub use concur_tree::Settings;
-    pub use concur_tree_service::{EnsembleServer, TreeOptions};
-    pub use concur_zookeeper::{SaslUsers, ServerConfig};
+    pub use concur_tree_service::TreeOptions;
+    pub use concur_zookeeper::ServerConfig;
 }
 
 /// Watches on a store; see [`Store::watch`].

@@ -9,13 +9,13 @@ pub(crate) mod local_reads;
 pub(crate) mod prices;
 pub(crate) mod round_trips;
 
-use crate::regions::canonical_name;
 use crate::system::group_spec::GroupSpec;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::validation::placement::Placements;
 use crate::{Execution, Fanout, Member, Network, RoundTripSource, RoundTrips, System, Transport};
 use concur_core::{CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
 use concur_directory::Survival;
+use concur_regions::canonical_name;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,6 @@ pub(crate) mod security;
 pub(crate) mod settings;
 pub(crate) mod workload_sample;
 
-use crate::regions::{self, canonical_name};
 use crate::system::regulation::Regulation;
 use crate::{Keyspace, Security};
 use concur_core::Level;
@@ -22,6 +21,7 @@ use concur_core::internal::CollectMap;
 use concur_decision::DecisionMaking;
 use concur_directory::Survival;
 use concur_network::Fanout;
+use concur_regions::canonical_name;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -219,7 +219,7 @@ pub struct Region {
     pub jurisdiction: String,
     /// Further jurisdictions, for a region that is in several.
     pub jurisdictions: Vec<String>,
-    /// The region of which this is a zone, or empty. The [catalog](crate::regions::find_by_zone) knows the providers' zones. A zone
+    /// The region of which this is a zone, or empty. The [catalog](concur_regions::find_by_zone) knows the providers' zones. A zone
     /// does not inherit its region's jurisdictions.
     pub zone_of: String,
 }
@@ -476,12 +476,12 @@ impl Namespace {
 }
 
 impl System {
-    /// Creates a system with one member in each of these [regions](crate::regions). Its members run in this process.
+    /// Creates a system with one member in each of these [regions](concur_regions). Its members run in this process.
     ///
     /// A member is named after its region. If a region is repeated, its members are `tokyo`, `tokyo-2` and so on. The regions serve
     /// predictions and placement: members in one process exchange messages without delay.
     ///
-    /// A [city or country](crate::places) that is no cloud region, such as "New York", is declared in [`regions`](Self::regions). It has
+    /// A [city or country](concur_regions::places) that is no cloud region, such as "New York", is declared in [`regions`](Self::regions). It has
     /// no jurisdiction unless you give it one there.
     ///
     /// # Examples
@@ -506,7 +506,7 @@ impl System {
             members.push(Member { region: region.into(), ..Member::new(name, "", "") });
         }
 
-        let is_place = |name: &&String| regions::find(name).is_none() && crate::places::position(name).is_some();
+        let is_place = |name: &&String| concur_regions::find(name).is_none() && concur_regions::places::position(name).is_some();
         let places = members.iter().map(|member| &member.region).filter(is_place);
         let regions = places.map(|name| (name.clone(), Region::default())).collect_map();
         Self { quorum_size: members.len(), members, regions, network: Network::InProcess, ..Self::default() }
@@ -535,12 +535,19 @@ impl System {
         members
     }
 
-    /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](crate::regions).
+    /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](concur_regions).
     pub fn is_in_jurisdiction(&self, region: &str, jurisdiction: &str) -> bool {
         match self.configured_region(region) {
             Some(configured) => configured.all_jurisdictions().any(|name| name.eq_ignore_ascii_case(jurisdiction)),
-            None => regions::find_released(region).is_some_and(|region| region.is_in(jurisdiction)),
+            None => concur_regions::find_released(region).is_some_and(|region| region.is_in(jurisdiction)),
         }
+    }
+
+    /// Returns the jurisdictions that a member in this region would have, in lower case.
+    pub fn jurisdictions_of(&self, region: &str) -> std::collections::BTreeSet<String> {
+        let member = Member { region: region.into(), ..Member::new("", "", "") };
+        let system = Self { members: vec![member], ..self.clone() };
+        system.jurisdictions_by_region().remove(region).unwrap_or_default()
     }
 
     /// The jurisdictions of the configured regions, of the members' regions, and of the regions that rules name, in lower case.
@@ -555,8 +562,8 @@ impl System {
             None => {
                 // A file of fixed members may rely on a guess from a part of the name. The directory of a node list has stored it.
                 let is_relied_on = |jurisdiction: &String| !self.node_list && self.has_rule_for(jurisdiction);
-                let relied_on = regions::implied_jurisdictions(name).into_iter().filter(is_relied_on);
-                regions::default_jurisdictions(name).into_iter().chain(relied_on).collect()
+                let relied_on = concur_regions::implied_jurisdictions(name).into_iter().filter(is_relied_on);
+                concur_regions::default_jurisdictions(name).into_iter().chain(relied_on).collect()
             }
         };
         let names: std::collections::BTreeSet<&str> = names.collect();
@@ -576,8 +583,7 @@ impl System {
     }
 
     /// The zones and regions of the members.
-    #[doc(hidden)]
-    pub fn failure_domains(&self) -> concur_directory::FailureDomains {
+    pub(crate) fn failure_domains(&self) -> concur_directory::FailureDomains {
         let labels = self.members.iter().map(|member| member.region.as_str());
         concur_directory::FailureDomains::new(labels, self.regions.iter().map(|(name, zone)| (name.as_str(), zone.zone_of.as_str())))
     }
@@ -630,4 +636,10 @@ fn member_name_in(region: &str) -> String {
 fn natural_sort_key(name: &str) -> (&str, u64, &str) {
     let text = name.trim_end_matches(|c: char| c.is_ascii_digit());
     (text, name[text.len()..].parse().unwrap_or(0), name)
+}
+
+impl From<&System> for concur_directory::FailureDomains {
+    fn from(system: &System) -> Self {
+        system.failure_domains()
+    }
 }

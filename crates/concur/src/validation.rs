@@ -16,11 +16,11 @@ mod survival;
 mod zones;
 
 use crate::file::schema::{self, Field};
-use crate::file::spelling::closest_match;
 use crate::system::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::system::{DURATION_MAX, SHARE_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, QuorumRule, ReplicaId, ReplicaSet, duration_to_string};
+use concur_regions::closest_match;
 use concur_server::ListenerKind;
 use names::{NAMESPACE_CHARS_MAX, check_leader_names, invalid_name_finding, is_valid_name, region_table_header};
 use std::collections::BTreeMap;
@@ -230,10 +230,10 @@ fn check_regions(system: &System, findings: &mut Vec<Finding>) {
         }
         let known_regions = system.regions.keys().map(String::as_str);
         // Almost any short name is close to one of the catalog's.
-        let in_catalog = || crate::regions::suggest(&member.region).filter(|_| member.region.len() >= SUGGESTED_REGION_CHARS_MIN);
+        let in_catalog = || concur_regions::suggest(&member.region).filter(|_| member.region.len() >= SUGGESTED_REGION_CHARS_MIN);
         let closest = closest_match(&member.region, known_regions).or_else(in_catalog);
         let suggestion = closest.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
-        let what = match crate::regions::ambiguity(&member.region) {
+        let what = match concur_regions::ambiguity(&member.region) {
             Some(ambiguity) => format!("{}'s region {ambiguity}", member.name),
             None => format!("{} is in region `{}`, which has no `[regions]` table{suggestion}", member.name, member.region),
         };
@@ -708,7 +708,7 @@ fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: 
         return;
     }
     if !system.is_in_jurisdiction(&member.region, &namespace.jurisdiction) {
-        let country = || crate::regions::find_released(&member.region).map(|region| region.country);
+        let country = || concur_regions::find_released(&member.region).map(|region| region.country);
         let jurisdiction = system.configured_jurisdiction(&member.region).or_else(country).unwrap_or_default();
         let jurisdiction_text =
             if jurisdiction.is_empty() { "no known jurisdiction".to_string() } else { format!("jurisdiction {jurisdiction}") };
@@ -723,7 +723,7 @@ fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: 
         let fix = format!("list only members in {} under `members`{}", namespace.jurisdiction, suggestion.unwrap_or_default());
         findings.push(Finding::error("C031", field, what, why, fix));
     } else if system.configured_jurisdiction(&member.region).is_none()
-        && let Some((region, word)) = crate::regions::find(&member.region).zip(crate::regions::ignored_word(&member.region))
+        && let Some((region, word)) = concur_regions::find(&member.region).zip(concur_regions::ignored_word(&member.region))
     {
         let what = format!("{}'s region `{}` is taken for {region}, and `{word}` is ignored", member.name, member.region);
         let why = format!("the data of `{}` must stay in {}", namespace.name, namespace.jurisdiction);

@@ -3,8 +3,9 @@
 //! The backup comes from a protected cluster of three nodes. Its namespace `eu` has three replicas, one key, and a `root` by reference.
 
 use bytes::Bytes;
-use concur::offline::{Backup, FileOptions, MergedBackup, RootPassword, RuleOverrides, SavedBackup, SnapshotInfo};
+use concur::offline::{Backup, FileOptions, MergedBackup, RootPassword, RuleOverrides, SavedBackup};
 use concur::{Member, NodeList, RunningMember, ServeOptions, System};
+use concur_backup::SnapshotInfo;
 use concur_client::admin::{Admin, RestoreOptions, SnapshotOptions};
 use concur_client::directory::{DirectoryRequest, Placement, Survival};
 use concur_client::{Login, Options};

@@ -2,7 +2,7 @@
 
 use super::Fleet;
 use super::backup_residency::{MARK, has_mark};
-use concur::offline::{BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage};
+use concur_backup::{BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage};
 use concur_client::Options;
 use concur_client::admin::{Admin, BackupOptions};
 use concur_testkit::CommandExt;

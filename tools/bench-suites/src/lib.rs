@@ -123,5 +123,5 @@ fn write_report<R: serde::Serialize>(
 }
 
 fn write_file(file: &Path, text: String) -> Result<(), BenchError> {
-    concur_client::admin::write_report(file, text).map_err(|error| BenchError::MeasurementFailed(format!("{}: {error}", file.display())))
+    concur_backup::files::write_report(file, text).map_err(|error| BenchError::MeasurementFailed(format!("{}: {error}", file.display())))
 }

@@ -5,7 +5,8 @@ use crate::connection::{ConnectArgs, block_on};
 use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes};
 use clap::{Args, Subcommand, ValueEnum};
-use concur_client::admin::{Credential, Operator, OperatorRole};
+use concur_client::admin::{Credential, OperatorRole};
+use concur_proto::concur::admin::v1::Operator;
 use serde_json::{Map, Value, json};
 
 const OPEN_CLUSTER_WARNING: &str = "the cluster is open to all clients; operators count once `concur auth enable` has protected it, which needs a store as its primary namespace";

@@ -1,10 +1,11 @@
 //! The sentences and the JSON in which `concur where`, `concur erase` and `concur audit` describe a namespace's history.
 
 use crate::terminal::output::escape_bytes;
-use concur_client::directory::{
-    AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionRule, UndoneErasures, format_backup_id,
-};
+use concur_client::directory::RegionRule;
 use concur_core::internal::pluralise;
+use concur_directory::{
+    AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, UndoneErasures, format_backup_id,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use time::OffsetDateTime;
@@ -167,7 +168,7 @@ pub(crate) fn undone_erasures_json<'a>(namespaces: impl IntoIterator<Item = (&'a
 
 /// A time for people, such as "2026-01-31 12:00 UTC". A cluster without a directory has recorded no times.
 pub(crate) fn date(time_ms: u64) -> String {
-    concur_client::directory::format_utc(time_ms)
+    concur_directory::format_utc(time_ms)
 }
 
 /// A time in the form of RFC 3339.

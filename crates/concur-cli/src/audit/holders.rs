@@ -6,9 +6,10 @@ use crate::terminal::directory_args::ListArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Table, escape_bytes, or_dash};
 use clap::Args;
-use concur::shard_names::keyspace_of_shard;
-use concur_client::directory::{ClusterView, CopyState, History, HoldingPeriod, NamespaceHistory};
+use concur_client::directory::ClusterView;
 use concur_core::internal::pluralise;
+use concur_directory::shard_names::keyspace_of_shard;
+use concur_directory::{CopyState, History, HoldingPeriod, NamespaceHistory};
 
 /// List every node and backup that holds or has held a namespace
 #[derive(Debug, Args)]

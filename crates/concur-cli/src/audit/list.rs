@@ -6,7 +6,8 @@ use crate::terminal::directory_args::ListArgs;
 use crate::terminal::exit::{CliResult, MessageKind, print_message};
 use crate::terminal::output::{cell_text, records_table};
 use clap::Args;
-use concur_client::directory::{AuditEntry, AuditEvent, History, format_backup_id};
+use concur_client::directory::{AuditEntry, AuditEvent};
+use concur_directory::{History, format_backup_id};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -3,8 +3,8 @@
 use super::evidence::{date, timestamp};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table};
-use concur_client::directory::{ErasureTrace, History, KnownCopy};
 use concur_core::internal::pluralise;
+use concur_directory::{ErasureTrace, History, KnownCopy};
 use serde_json::{Value, json};
 
 /// Prints where the keys of a receipt may still be, and fails if there is such a place.
@@ -52,7 +52,7 @@ fn render(history: &History, id: u64, trace: &ErasureTrace) -> String {
         format!(
             "ordered on {} in {}",
             date(trace.time_ms),
-            concur::shard_names::join_namespaces(trace.namespaces.iter().map(String::as_str))
+            concur_directory::shard_names::join_namespaces(trace.namespaces.iter().map(String::as_str))
         )
     };
     if trace.is_complete() {

@@ -2,8 +2,9 @@
 
 use super::evidence::{backups_text, date, findings, holder_text, join, rule_text, unreached_backups};
 use concur_charts::{Page, Presence, Residency, ResidencySite};
-use concur_client::directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, RegionRule, VerifiedLog};
+use concur_client::directory::RegionRule;
 use concur_core::internal::pluralise;
+use concur_directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, VerifiedLog};
 use std::collections::BTreeMap;
 
 /// The maximum number of maps, each of which adds about 40 kB.
@@ -69,7 +70,7 @@ pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map
         presences.entry(&period.region).and_modify(|known| *known = presence.max(*known)).or_insert(presence);
     }
     let site = |(name, presence): (&str, Presence)| {
-        let position = concur::regions::find(name).map(|region| (region.latitude, region.longitude));
+        let position = concur_regions::find(name).map(|region| (region.latitude, region.longitude));
         ResidencySite::new(if name.is_empty() { "no region" } else { name }, position, presence)
     };
     let mut picture = Residency::new(&namespace.name, summary(namespace));

@@ -3,9 +3,8 @@
 use crate::backup::storage::{StorageArgs, abort_upload};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use clap::Args;
-use concur::offline::DownloadOptions;
 use concur_backup::files::StagingArea;
-use concur_backup::{BackupLocation, FileOptions, SavedBackup, StoredBackup, inspect_file};
+use concur_backup::{BackupLocation, DownloadOptions, FileOptions, SavedBackup, StoredBackup, inspect_file};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -18,7 +17,7 @@ const PASSED_OVER_NAMES_MAX: usize = 5;
 pub(crate) struct SpoolArgs {
     /// Space that a streamed, remote or encrypted backup may take in TMPDIR [default: half of the free space]
     #[arg(long, env = "CONCUR_SPOOL_LIMIT", value_name = "SIZE")]
-    #[arg(value_parser = |text: &str| concur::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
+    #[arg(value_parser = |text: &str| concur_core::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
     pub(crate) spool_limit: Option<u64>,
 }
 
@@ -38,9 +37,7 @@ pub(crate) struct BackupReaderArgs {
 
 impl BackupReaderArgs {
     pub(crate) fn download_options(&self) -> DownloadOptions {
-        let mut options = DownloadOptions::default();
-        (options.identities, options.spool_bytes_max) = (self.identity.clone(), self.spool.spool_limit);
-        options
+        DownloadOptions { identities: self.identity.clone(), spool_bytes_max: self.spool.spool_limit, ..DownloadOptions::default() }
     }
 
     /// Returns `None` for a plain directory or an archive.
@@ -76,7 +73,7 @@ impl BackupReaderArgs {
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         let open = |location: &BackupLocation, stored: Option<StoredBackup>| match (stored, location) {
-            (Some(stored), _) => stored.download(&options.clone().into()),
+            (Some(stored), _) => stored.download(options),
             (None, BackupLocation::Path(path)) if !path.is_dir() && path.exists() => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;

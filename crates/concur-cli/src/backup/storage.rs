@@ -3,8 +3,8 @@
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Args, Command};
+use concur_backup::files::check_local_path;
 use concur_backup::{BackupLocation, BackupSeries, BackupStorage, LocalStorage};
-use concur_client::admin::check_local_path;
 use std::ffi::OsStr;
 use std::io;
 use std::sync::{Arc, OnceLock};

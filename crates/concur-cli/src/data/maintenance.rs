@@ -5,10 +5,10 @@ use crate::data::store::NamespaceArgs;
 use crate::terminal::exit::CliResult;
 use crate::terminal::output::OutputArgs;
 use clap::{Args, Subcommand};
-use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{self, Admin, Alarms, ShardResults, StoreClient};
 use concur_client::kv::Revision;
 use concur_core::internal::pluralise;
+use concur_directory::shard_names::fold_shard_messages;
 use serde_json::json;
 use std::collections::BTreeMap;
 

@@ -334,7 +334,7 @@ async fn explain_missing_tree(admin: &Admin, namespace: &str, error: admin::Erro
     let Ok(view) = admin.list().await else { return failure };
 
     let trees = view.namespaces.iter().filter(|namespace| namespace.kind == concur_tree::KIND);
-    let names = concur::shard_names::join_namespaces(trees.map(|tree| tree.name.as_str()));
+    let names = concur_directory::shard_names::join_namespaces(trees.map(|tree| tree.name.as_str()));
     failure.with_message(if names.is_empty() {
         "this command is for trees, and the cluster has none; `concur get --all-keys --keys-only` lists the keys of its store".into()
     } else {
@@ -448,7 +448,7 @@ fn parse_path(text: &str) -> Result<String, String> {
     if let Some(character) = path.chars().find(|character| matches!(*character, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)) {
         return Err(format!("ZooKeeper's paths cannot contain U+{:04X}: it is for private use, or above U+FFEF", u32::from(character)));
     }
-    concur_client::tree::validate_path(path).map(|()| path.to_owned()).map_err(|_| rule.into())
+    concur_tree::validate_path(path).map(|()| path.to_owned()).map_err(|_| rule.into())
 }
 
 /// Parses a path without a final slash, because `/app/$name` must not mean `/app` when the variable is empty.

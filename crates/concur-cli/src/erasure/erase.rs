@@ -10,10 +10,11 @@ use crate::terminal::directory_args::ProgressArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{Table, or_dash};
 use clap::Args;
-use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions, Erasure, Goal, ShardResults};
-use concur_client::directory::{AuditChain, ClusterView, ErasureReceipt, History, NamespaceHistory};
+use concur_client::directory::ClusterView;
 use concur_core::internal::pluralise;
+use concur_directory::shard_names::fold_shard_messages;
+use concur_directory::{AuditChain, ErasureReceipt, History, NamespaceHistory};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -241,7 +242,7 @@ fn caveats(log: &ReceiptLog, namespace: &NamespaceHistory, receipt: &ErasureRece
     if !backups.is_empty() {
         add_row("NOT REACHED", format!("earlier backups: {}, and copies restored from them", backups_text(&backups)));
     }
-    if namespace.origin != concur_client::directory::Origin::Created {
+    if namespace.origin != concur_directory::Origin::Created {
         add_row(
             "unknown",
             format!("holders and backups from before its first audit entry, on {}", crate::audit::evidence::date(namespace.added_ms)),

@@ -14,7 +14,7 @@ pub(crate) fn parse_within(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    concur::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
+    concur_core::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
 }
 
 pub(crate) async fn erase_within(

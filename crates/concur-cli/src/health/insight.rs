@@ -5,11 +5,12 @@ pub(crate) mod tables;
 
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::data::store::DataArgs;
+use crate::health::top_requests::{SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests};
 use crate::start::signals::Signals;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table, unless_reader_leaves};
 use clap::{Args, ValueEnum, value_parser};
-use concur_client::admin::{RequestEvent, RequestStream, RequestsRequest, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, UsageRequest};
+use concur_client::admin::{RequestEvent, RequestStream, RequestsRequest, UsageRequest};
 use rustix::process::Signal;
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -3,7 +3,8 @@
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, format_size, insert_bytes, or_dash, problem_json, state_name};
 use concur_client::admin::KeyspaceStatus;
-use concur_client::directory::{ClusterView, KeyspaceView, NamespaceView, RegionRule, RouteView};
+use concur_client::directory::{ClusterView, KeyspaceView, NamespaceView, RegionRule};
+use concur_directory::RouteView;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,9 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::OutputArgs;
 use clap::{Args, Subcommand};
-use concur_client::admin::{ChangeResult, Configuration, Consent, Newcomer, Reconfiguration, ReconfigureOptions};
+use concur::apply::Consent;
+use concur::membership::Configuration;
+use concur_client::admin::{ChangeResult, Newcomer, Reconfiguration, ReconfigureOptions};
 use serde_json::{Value, json};
 use std::time::Duration;
 

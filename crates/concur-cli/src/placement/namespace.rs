@@ -14,14 +14,16 @@ use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{Table, or_dash};
 use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand, ValueEnum};
-use concur::shard_names::fold_shard_messages;
+use concur::apply::Consent;
 use concur_client::admin::etcd::Target;
-use concur_client::admin::{Admin, Consent, ErrorKind, Goal};
+use concur_client::admin::{Admin, ErrorKind, Goal};
 use concur_client::directory::{
-    ClusterView, CopyState, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace,
-    Placement, RegionRule, Survival,
+    ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace, Placement, RegionRule,
+    Survival,
 };
 use concur_core::Level;
+use concur_directory::shard_names::fold_shard_messages;
+use concur_directory::{CopyState, History};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -274,7 +276,7 @@ impl CreateArgs {
         let allow = &spec.consent.allow.clone();
         let kind = kind.or(machine).unwrap_or_default();
         let scope = spec.scope_change().flatten();
-        if let Some(Err(error)) = scope.as_deref().map(concur_client::directory::check_txn_scope_name) {
+        if let Some(Err(error)) = scope.as_deref().map(concur_directory::check_txn_scope_name) {
             return Err(Failure::new(ExitStatus::InvalidInput, error.to_string()));
         }
         if !is_store(&kind) && scope.is_some() {
@@ -828,7 +830,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
-    concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
+    concur_core::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
 }
 
 fn parse_share(text: &str) -> Result<u32, String> {

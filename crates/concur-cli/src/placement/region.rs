@@ -6,9 +6,9 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{Table, or_dash};
 use clap::{Args, Subcommand};
-use concur::regions;
 use concur_client::admin::Admin;
-use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule, RegionView};
+use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule};
+use concur_directory::RegionView;
 use serde_json::{Value, json};
 
 /// Add and list the regions of a running cluster
@@ -119,22 +119,22 @@ pub(crate) async fn suggest_jurisdiction(admin: &Admin, rule: Option<&RegionRule
 
 /// Describes a jurisdiction that the catalog knows, and in which it does not place this region.
 fn find_contradiction(name: &str, jurisdictions: &[String]) -> Option<String> {
-    let region = regions::find(name).or_else(|| regions::find_by_zone(name))?;
-    let is_in_catalog = |jurisdiction: &&String| regions::all().iter().any(|other| other.is_in(jurisdiction));
+    let region = concur_regions::find(name).or_else(|| concur_regions::find_by_zone(name))?;
+    let is_in_catalog = |jurisdiction: &&String| concur_regions::all().iter().any(|other| other.is_in(jurisdiction));
     let jurisdiction = jurisdictions.iter().filter(is_in_catalog).find(|jurisdiction| !region.is_in(jurisdiction))?;
     Some(format!("the catalog has {name} as {}{region}, which is not in {jurisdiction}", zone_prefix(name)))
 }
 
 fn zone_prefix(name: &str) -> &'static str {
-    if regions::find_by_zone(name).is_some() { "a zone of " } else { "" }
+    if concur_regions::find_by_zone(name).is_some() { "a zone of " } else { "" }
 }
 
 /// Returns the catalog's jurisdictions, and prints how the name was understood.
 fn infer_jurisdictions(name: &str) -> CliResult<Vec<String>> {
-    if let Some(ambiguity) = regions::ambiguity(name) {
+    if let Some(ambiguity) = concur_regions::ambiguity(name) {
         return Err(Failure::new(ExitStatus::InvalidInput, format!("the region {ambiguity}; choose another name, or pass --jurisdiction")));
     }
-    let Some(region) = regions::find(name).or_else(|| regions::find_by_zone(name)) else {
+    let Some(region) = concur_regions::find(name).or_else(|| concur_regions::find_by_zone(name)) else {
         print_message(
             MessageKind::Note,
             &format!("{name} is not a known cloud region, so it is in no jurisdiction; --jurisdiction sets one"),
@@ -143,7 +143,7 @@ fn infer_jurisdictions(name: &str) -> CliResult<Vec<String>> {
     };
 
     // A zone's jurisdictions could widen a rule, so they are only offered.
-    let jurisdictions = regions::default_jurisdictions(name);
+    let jurisdictions = concur_regions::default_jurisdictions(name);
     let advice = match jurisdictions.is_empty() {
         true => format!("it is in no jurisdiction until you repeat the command with --jurisdiction {}", region.jurisdictions().join(",")),
         false => "if it is elsewhere, repeat the command with --jurisdiction".to_owned(),

@@ -3,7 +3,7 @@
 use crate::terminal::directory_args::RequestArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::or_dash;
-use concur_client::admin::DirectoryRecovery;
+use concur_proto::concur::admin::v1::RecoverDirectoryResponse as DirectoryRecovery;
 use serde_json::json;
 
 const LOSS: &str = "changes of nodes, placements, settings and operators, pending erasures, and audit entries";

@@ -4,7 +4,8 @@ use crate::terminal::directory_args::ProgressArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use clap::Args;
 use concur_client::admin::Goal;
-use concur_client::directory::{ClusterView, DirectoryRequest, SuccessionView};
+use concur_client::directory::{ClusterView, DirectoryRequest};
+use concur_directory::SuccessionView;
 use serde_json::json;
 
 #[derive(Debug, Args)]
@@ -73,7 +74,7 @@ impl RecoverArgs {
         let id = id.ok_or_else(missing)?;
         let view = progress.follow(&admin, view, Goal::NamespaceReplaced { name: &name, id }).await?;
         let recovered = view.namespace(&name).filter(|namespace| namespace.id == id);
-        if recovered.is_some() && concur::shard_names::keyspace_of_shard(&name).is_some() {
+        if recovered.is_some() && concur_directory::shard_names::keyspace_of_shard(&name).is_some() {
             admin.restore_copy_fences(&view).await;
         }
         let verb = if progress.request.dry_run { "would be" } else { "is being" };

@@ -8,7 +8,9 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{OutputArgs, Table, or_dash};
 use clap::Args;
-use concur_client::admin::{self, ErrorKind, NamespaceAction, NamespaceRecovery, PreparedPart, RecoveryPlan};
+use concur_client::admin::{self, ErrorKind, RecoveryPlan};
+use concur_directory::recovery::{NamespaceAction, NamespaceRecovery};
+use concur_proto::concur::txn::v1::Part as PreparedPart;
 use serde_json::json;
 use std::time::Duration;
 

@@ -57,7 +57,7 @@ fn version_text() -> String {
     let (os, arch) = (std::env::consts::OS, if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
     format!(
         "etcd Version: {}\nGit SHA: {}\nGo Version: none\nGo OS/Arch: {os}/{arch}\nConcur Version: {}\n",
-        concur::ETCD_VERSION,
+        concur_kv_service::ETCD_VERSION,
         crate::version::COMMIT,
         env!("CARGO_PKG_VERSION")
     )

@@ -2,7 +2,7 @@
 //!
 //! Each output has two bounded queues: one for access records, and one for all other lines.
 
-use concur::log_loss::{ACCESS_RECORD, count_dropped_line};
+use concur_node::log_loss::{ACCESS_RECORD, count_dropped_line};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
 use std::io::{self, Write};

@@ -21,9 +21,10 @@ use crate::terminal::seconds::parse_seconds;
 use crate::terminal::text_file;
 use addresses::parse_address;
 use clap::{Args, ValueEnum};
-use concur::{AuthOptions, DecisionMaking, Document, Member, Retention, RunError, ServeOptions, System, parse_duration};
-use concur_core::parse_go_duration;
+use concur::{AuthOptions, DecisionMaking, Document, Member, Retention, RunError, ServeOptions, System};
+use concur_core::{parse_duration, parse_go_duration};
 use concur_deploy::InstalledBundle;
+use concur_server::CommandLineOptions;
 use shutdown::shutdown_signal;
 use std::ffi::OsStr;
 use std::io::Read;
@@ -163,7 +164,7 @@ impl ServeArgs {
         let _running_node = bundle.as_ref().and_then(bundle::record_start);
         let (system, name, options) = self.resolve()?;
         let Some(name) = name else {
-            if let Some(variable) = options.unused_password_variables.first() {
+            if let Some(variable) = options.command_line.unused_password_variables.first() {
                 return Err(Failure::new(ExitStatus::InvalidInput, format!("error[C072]: {variable} is set, but a node does not read it")));
             }
             if system.node_list {
@@ -256,8 +257,11 @@ impl ServeArgs {
             log_dsync: self.log_dsync,
             group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
-            overridden_settings: self.overridden_settings(),
-            unused_password_variables: unused_password_variables(),
+            command_line: CommandLineOptions {
+                overridden_settings: self.overridden_settings(),
+                unused_password_variables: unused_password_variables(),
+                ..CommandLineOptions::default()
+            },
             ..ServeOptions::default()
         };
         self.frontend.apply(&mut options);
@@ -502,7 +506,7 @@ fn parse_token_ttl(text: &str) -> Result<u64, String> {
 }
 
 fn parse_byte_size(text: &str) -> Result<u64, String> {
-    concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
+    concur_core::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
 }
 
 /// The maximum emulated round trip.

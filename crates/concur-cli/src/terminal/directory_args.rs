@@ -4,8 +4,10 @@ use crate::connection::{ConnectArgs, parse_timeout};
 use crate::terminal::exit::CliResult;
 use crate::terminal::output::{OutputArgs, Table, or_dash};
 use clap::Args;
-use concur_client::admin::{Admin, Consent, Goal};
-use concur_client::directory::{ClusterView, DirectoryRequest, PlannedMove};
+use concur::apply::Consent;
+use concur_client::admin::{Admin, Goal};
+use concur_client::directory::{ClusterView, DirectoryRequest};
+use concur_directory::PlannedMove;
 use serde_json::{Value, json};
 use std::time::Duration;
 

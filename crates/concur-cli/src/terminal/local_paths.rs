@@ -2,7 +2,7 @@
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command};
-use concur_client::admin::check_local_path;
+use concur_backup::files::check_local_path;
 use std::any::TypeId;
 use std::path::PathBuf;
 

@@ -33,7 +33,7 @@ impl Admin {
     /// As for [`observe`](Self::observe), and [`ErrorKind::InvalidInput`] if `desired` is invalid, or no steps lead to it.
     pub async fn diff(&self, desired: &System) -> Result<Plan> {
         let observed = self.observe().await?;
-        Ok(concur::plan(desired, &observed)?)
+        Ok(concur::apply::plan(desired, &observed)?)
     }
 
     /// Describes the running cluster as a system, without secrets.
@@ -72,7 +72,7 @@ impl Admin {
 
         let started_at = Instant::now();
         let observed = self.observe_when_ready(desired, options.wait_time).await?;
-        let plan = concur::plan(desired, &observed)?;
+        let plan = concur::apply::plan(desired, &observed)?;
 
         let time_left = options.wait_time.map(|wait_time| wait_time.saturating_sub(started_at.elapsed()));
         self.apply_plan(&plan, &ApplyOptions { wait_time: time_left, ..options.clone() }).await

@@ -28,9 +28,9 @@ use crate::error::endpoint_name;
 use crate::error::texts::Cause;
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
-use concur_backup::{Manifest, ManifestEntry, PrunedBackups, SavedBackup, SnapshotInfo};
+use concur_backup::{BackupSeries, BackupUpload, Manifest, ManifestEntry, PrunedBackups, SavedBackup, SharedCuts, SnapshotInfo};
 use concur_core::internal::CollectMap;
-use concur_directory::{ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
+use concur_directory::{AuditChain, ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{ListOperatorsRequest, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -102,7 +102,7 @@ impl Admin {
         self.save_and_check(BackupDestination::Stream(Box::new(stream)), options).await
     }
 
-    /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur::offline::BackupSeries).
+    /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur_backup::BackupSeries).
     /// The cluster counts it as saved only once all of it is stored.
     ///
     /// # Errors
@@ -120,7 +120,7 @@ impl Admin {
 
     async fn store_backup(&self, destination: BackupDestination, options: &BackupOptions) -> Result<WrittenBackup> {
         if let BackupDestination::Directory(directory) = &destination {
-            super::check_local_path(directory)?;
+            snapshot::files::require_local_path(directory)?;
         }
         let (connector, identity) = self.connector.pinned().await?;
 

@@ -202,7 +202,7 @@ impl Connection {
         Some(self.group_status().await?.warnings)
     }
 
-    pub(super) async fn group_status(&self) -> Option<crate::GroupStatus> {
+    pub(super) async fn group_status(&self) -> Option<concur_proto::concur::v1::GroupStatus> {
         let name = self.namespace_name().await?;
         self.native_status().await.ok()?.groups.into_iter().find(|group| group.namespace == name)
     }

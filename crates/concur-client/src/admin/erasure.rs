@@ -43,7 +43,7 @@ pub struct EraseOptions {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Erasure {
-    /// The id of its [receipt](crate::directory::ErasureReceipt) in the audit log.
+    /// The id of its [receipt](concur_directory::ErasureReceipt) in the audit log.
     pub id: u64,
     /// The namespace.
     pub namespace: String,

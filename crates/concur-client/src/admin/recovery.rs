@@ -8,7 +8,6 @@ pub(super) mod survey;
 
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use super::keyspace::transactions::{PartState, PreparedPart};
 use super::placement::reconfiguration::{Reconfiguration, ReconfigureOptions};
 use crate::admin::recovery::survey::Observation;
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
@@ -16,6 +15,8 @@ use concur_directory::{
     ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RestoreGap, RestoreGapKind, Survival,
     UnknownErasures,
 };
+use concur_proto::concur::txn::v1::Part as PreparedPart;
+use concur_proto::concur::txn::v1::part::State as PartState;
 use std::time::{Duration, Instant};
 
 /// How long an election, a joining node or an abandoned transaction may take to catch up with a step.

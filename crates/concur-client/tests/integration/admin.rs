@@ -1,9 +1,10 @@
 //! The parts of the operator's client that the tests of the command line cannot see.
 
 use crate::started::wait_until_started;
+use concur::membership::ChangeError;
 use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
-use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
+use concur_client::admin::{Admin, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, Survival};
 use concur_testkit::TIMEOUT;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! `Admin::run_backup`: pruning, shared cuts and the verdict.
 
 use crate::admin::{create_keyspace, start_sole_member};
-use concur::offline::{BackupSeries, BackupStorage, BackupUpload, LocalStorage};
+use concur_backup::{BackupSeries, BackupStorage, BackupUpload, LocalStorage};
 use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, BackupToRemove, ErrorKind, Notice};
-use concur_client::directory::{DirectoryRequest, History};
+use concur_client::directory::DirectoryRequest;
+use concur_directory::History;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::num::NonZeroUsize;

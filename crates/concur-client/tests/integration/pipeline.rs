@@ -345,7 +345,7 @@ async fn slow_and_large_calls_are_overtaken_cancelled_and_bounded() {
     let cause = pb::MetadataEntry { name: concur_proto::metadata::ERROR_CAUSE.into(), value: "timed_out".into() };
     assert!(matches!(&events[0].1, Event::Error(error) if error.metadata.as_ref().unwrap().entries.contains(&cause)), "{events:?}");
 
-    let limit = concur::ServeLimits::default().streams_max.into();
+    let limit = concur_http::ServeLimits::default().streams_max.into();
     let calls = (0..=limit).map(|id| request(id, slow(0))).chain((0..limit).map(|id| request(id, Action::Cancel(true))));
     assert_eq!(exchange(&cluster, calls.collect()).await.unwrap(), [(limit, Event::Declined(true))]);
 

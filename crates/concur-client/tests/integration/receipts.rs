@@ -3,15 +3,12 @@
 use crate::admin::{create_keyspace, start_sole_member};
 use crate::member_clients::wait_until;
 use crate::started::wait_for_member;
-use concur::Kv;
-use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, RecoveryOptions, RecoveryReport};
+use concur::offline::{RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
+use concur_backup::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, UnconfirmedRevival};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, ErrorKind, Goal,
-    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient, UnconfirmedRevival,
-};
-use concur_client::directory::{
-    CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
+    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::kv::{DeleteRange, Revision};
 use concur_client::{Keyspace, Level, Options, Store};

@@ -9,8 +9,8 @@ use crate::cluster_kind::{has_fixed_members, primary_name};
 use crate::file_edit::{EditError, edit_file};
 use crate::search_space::DEFAULT_NAMESPACE;
 use concur::directory::Survival;
-use concur::shard_names::keyspace_of_shard;
 use concur::{DecisionMaking, Namespace, Quorums, System};
+use concur_directory::shard_names::keyspace_of_shard;
 use std::collections::BTreeSet;
 
 /// As a namespace's `lead`, this overrides the system's preferred leaders with none.
@@ -119,7 +119,7 @@ fn keeps_survival(change: &SetupChange<'_>, survive: Survival, cluster: &System)
     }
     let Some(voters) = change.voters.filter(|_| survive != Survival::Node) else { return true };
 
-    let domains = cluster.failure_domains();
+    let domains = concur_directory::FailureDomains::from(cluster);
     let attainable = domains.attainable(survive, cluster.members.iter().map(|node| node.region.as_str()));
     let voting_nodes = cluster.members.iter().filter(|node| voters.contains(&node.name));
     domains.meets(voting_nodes.map(|node| node.region.as_str()), attainable)
@@ -201,7 +201,7 @@ fn add_namespace(system: &mut System, name: &str, cluster: &System) -> Option<us
         namespace.quota_bytes.get_or_insert(cluster.limits.quota_bytes);
     }
 
-    for region in running.regions.iter().chain(&running.lead).filter(|region| concur::regions::find(region).is_none()) {
+    for region in running.regions.iter().chain(&running.lead).filter(|region| concur_regions::find(region).is_none()) {
         if let Some(declared) = cluster.regions.get(region) {
             system.regions.entry(region.clone()).or_insert_with(|| declared.clone());
         }

@@ -1,7 +1,7 @@
 //! [`Finding`]s: saturated nodes, hot shards, and uses that do not suit a consensus store.
 
 use super::profile::Views;
-use concur::shard_names::keyspace_of_shard;
+use concur_directory::shard_names::keyspace_of_shard;
 use concur_measure::{ClusterMeasurements, LARGE_VALUE_BYTES, Merge, NodeMeasurements, Traffic};
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 //!
 //! A *site* is a region. Nodes without a region form a site with those that are close to them.
 
-use concur::regions::canonical_name;
 use concur::{Link, RoundTrips, Scenario};
 use concur_measure::{ClusterMeasurements, NodeMeasurements};
+use concur_regions::canonical_name;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

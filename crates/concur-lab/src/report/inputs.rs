@@ -5,7 +5,7 @@ use crate::comparison::Comparison;
 use crate::objective::objective_noun;
 use crate::search_space::{SearchSpace, describe_quorums};
 use crate::text::{format_latency, format_percent, join_list, to_ms};
-use concur::{Execution, Fanout, RoundTripSource, regions};
+use concur::{Execution, Fanout, RoundTripSource};
 use concur_charts::{Inputs, RoundTripTable, Row, Unit};
 use concur_core::internal::pluralise;
 
@@ -13,12 +13,12 @@ impl Comparison<'_> {
     /// The resolved scenario, with its defaults.
     pub fn inputs(&self) -> Inputs {
         let (space, region_table) = (&self.space, &self.space.places);
-        let describe_region = |name: &String| match regions::find(name) {
+        let describe_region = |name: &String| match concur_regions::find(name) {
             Some(describe_region) if describe_region.id != name => format!("{name} ({}, {})", describe_region.provider, describe_region.id),
             Some(describe_region) => {
                 format!("{name} ({}, {})", describe_region.provider, describe_region.aliases.first().unwrap_or(&describe_region.country))
             }
-            None => concur::places::find(name).map_or(name.clone(), |place| format!("{name} ({})", place.country)),
+            None => concur_regions::places::find(name).map_or(name.clone(), |place| format!("{name} ({})", place.country)),
         };
         let strategies = join_list(space.strategies.iter().map(|strategy| strategy.0.traits.title), "or");
         let replica_counts = join_list(space.counts.iter().map(usize::to_string), "or");

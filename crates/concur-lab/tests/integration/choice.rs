@@ -148,7 +148,7 @@ fn spare_voters_stay_on_the_continent_of_the_clients() {
     let scenario = Scenario::from_toml("clients = { virginia = 3, ohio = 1, oregon = 1 }\ncandidates = { strategies = 'raft' }").unwrap();
     let search = Search::new(&scenario).unwrap().rank().unwrap();
     for name in &search.space().places.names {
-        assert!(["US", "CA", "MX"].contains(&concur::regions::find(name).unwrap().country), "{name}");
+        assert!(["US", "CA", "MX"].contains(&concur_regions::find(name).unwrap().country), "{name}");
     }
 }
 

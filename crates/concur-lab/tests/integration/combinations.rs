@@ -6,6 +6,7 @@
 
 use concur::{Execution, Fanout, Link, Member, Network, Prediction, Quorums, Region, Strategy, System, Transport};
 use concur_core::QuorumRule;
+use concur_node::ConfigureNode;
 use concur_simulator::load::{Clients, Load, run};
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! The layouts that the lab proposes, each against its outcome: in the planner, in the simulator, or in the search that follows it.
 
 use crate::verdicts::{RAFT, parse_restricted, rejection, search};
+use concur::apply::Observed;
 use concur::directory::{NamespaceView, RegionRule};
-use concur::{Design, Observed, Scenario, System};
+use concur::{Design, Scenario, System};
 use concur_lab::{Evaluation, Search, SearchResult, SizedKeyspace, Trial};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -353,7 +354,7 @@ fn local_reads_are_named_with_the_price_that_diff_shows_and_never_chosen() {
     let system = System::from_toml(&result.cluster_toml).unwrap();
     let mut leased = system.clone();
     leased.namespaces[0].local_reads = Some(std::time::Duration::from_millis(lease_ms as u64));
-    let plan = concur::plan(&leased, &Observed::of(&system).unwrap()).unwrap();
+    let plan = concur::apply::plan(&leased, &Observed::of(&system).unwrap()).unwrap();
     assert_eq!(plan.warnings, [""; 0], "the lease is long enough");
 
     let mean_ms = |by_region: &BTreeMap<String, std::time::Duration>| {

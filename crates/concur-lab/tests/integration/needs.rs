@@ -1,8 +1,9 @@
 //! Scenarios in an application's terms: places, needs and regulations.
 
 use crate::verdicts::{RAFT, rejection, search};
-use concur::{Need, RoundTripSource, RoundTrips, Scenario, System, places, regions};
+use concur::{Need, RoundTripSource, RoundTrips, Scenario, System};
 use concur_lab::{Requirements, SearchSpace, demonstrate};
+use concur_regions::places;
 
 #[test]
 fn each_safeguard_prevents_an_anomaly() {
@@ -74,7 +75,7 @@ fn places_with_their_own_round_trips_hold_replicas() {
 fn places_and_a_regulation_lead_to_cloud_regions() {
     let result = search(&format!("clients = {{ 'New York' = 3, Lagos = 1 }}\n{RAFT}[[namespace]]\nname = 'a'\njurisdiction = 'gdpr'"));
     let system = System::from_toml(&result.system_toml).unwrap();
-    assert!(system.members.iter().all(|member| regions::find(&member.region).is_some()));
+    assert!(system.members.iter().all(|member| concur_regions::find(&member.region).is_some()));
     assert_eq!(system.namespaces[0].jurisdiction, "EEA");
     assert!(result.recommendations.iter().all(|namespace| namespace.critical_regions.is_empty()));
 }

@@ -1,7 +1,7 @@
 //! The search in regions and zones that the scenario does not name.
 
 use crate::verdicts::{RAFT, assert_verdict_contains};
-use concur::{Scenario, System, regions};
+use concur::{Scenario, System};
 use concur_lab::{Search, SearchResult, SearchSpace, rank_candidates};
 
 const SHOP: &str = "clients = { virginia = 3, ireland = 2, tokyo = 1 }\n";
@@ -39,13 +39,13 @@ fn files_with_members_or_links_keep_their_regions() {
 #[test]
 fn added_regions_obey_the_provider_the_jurisdiction_and_the_goals() {
     let google = best_regions(&format!("{RAFT}clients = {{ 'gcp:frankfurt' = 1 }}\ngoals = {{ regions_lost = 1 }}"));
-    assert!(google[1] != google[0] && google.iter().all(|name| regions::find(name).unwrap().provider == "gcp"), "{google:?}");
+    assert!(google[1] != google[0] && google.iter().all(|name| concur_regions::find(name).unwrap().provider == "gcp"), "{google:?}");
     assert_eq!(best_regions(&format!("{RAFT}clients = {{ us-east-1a = 1 }}")), ["us-east-1a", "us-east-1b", "us-east-1c"]);
     assert_eq!(best_regions(&format!("{RAFT}clients = {{ ohio = 1 }}\ngoals = {{ write_latency = '5 ms' }}")), ["ohio"; 3]);
     assert_eq!(best_regions("clients = { paris = 1 }\ngoals = { regions_lost = 3 }\ncandidates = { strategies = 'raft' }").len(), 7);
 
     let result = search(&format!("{RAFT}clients = {{ london = 1 }}\nnamespace = [{{ name = 'a', jurisdiction = 'EU' }}]"));
-    assert!(result.recommendations[1].regions.iter().all(|name| regions::find(name).unwrap().is_in("EU")));
+    assert!(result.recommendations[1].regions.iter().all(|name| concur_regions::find(name).unwrap().is_in("EU")));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn search_leaves_the_best_compact_placement_for_one_near_most_clients() {
 fn local_search_is_close_to_the_enumeration_of_a_provider() {
     let is_public = |id: &&str| !["cn-", "us-gov-", "eusc-"].iter().any(|prefix| id.starts_with(prefix));
     let ids: Vec<&str> =
-        regions::all().iter().filter(|region| region.provider == "aws").map(|region| region.id).filter(is_public).collect();
+        concur_regions::all().iter().filter(|region| region.provider == "aws").map(|region| region.id).filter(is_public).collect();
     let mut rng = concur_core::Rng::new(1);
     for strategy in ["raft", "raft-direct", "epaxos"].repeat(10) {
         let mut scenario = Scenario::from_toml(&format!("candidates = {{ strategies = '{strategy}', replicas = 3 }}")).unwrap();

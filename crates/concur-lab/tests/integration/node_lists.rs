@@ -1,9 +1,10 @@
 //! The lab's verdicts as node lists, checked with the planner behind `concur apply`.
 
 use crate::verdicts::{parse_restricted, search};
-use concur::apply::{Observed, QuorumChoice};
+use concur::apply::Observed;
 use concur::directory::{ClusterView, RegionRule};
 use concur::{Scenario, System};
+use concur_directory::QuorumChoice;
 use concur_lab::{Recommendation, Search, SearchResult};
 use std::collections::BTreeSet;
 
@@ -63,14 +64,14 @@ pub(crate) fn deploy(result: &SearchResult) -> ClusterView {
     let system = System::from_toml(&result.cluster_toml).unwrap_or_else(|error| panic!("{error}\n{}", result.cluster_toml));
     let System { members, quorum_size, regions, order, decision_making, .. } = system.clone();
     let empty_cluster = System { node_list: true, members, quorum_size, regions, order, decision_making, ..System::default() };
-    let plan = concur::plan(&system, &Observed::of(&empty_cluster).unwrap()).unwrap();
+    let plan = concur::apply::plan(&system, &Observed::of(&empty_cluster).unwrap()).unwrap();
     assert!(!plan.is_empty());
 
     let deployed = Observed::of(&system).unwrap();
     for recommendation in &result.recommendations {
         assert_realised(&deployed.view, recommendation);
     }
-    assert!(concur::plan(&system, &deployed).unwrap().is_empty());
+    assert!(concur::apply::plan(&system, &deployed).unwrap().is_empty());
     deployed.view
 }
 
@@ -156,7 +157,7 @@ fn deployed_file_keeps_its_nodes_rules_keyspaces_and_comments() {
     assert_eq!(system.namespaces[0].txn_scope, "shop");
     assert_eq!(sorted(comparison.recommendations()[1].regions.clone()), ["ireland", "london", "paris"]);
 
-    let plan = concur::plan(&system, &Observed::of(&stated).unwrap()).unwrap();
+    let plan = concur::apply::plan(&system, &Observed::of(&stated).unwrap()).unwrap();
     assert!(!plan.is_empty() && plan.consents().is_empty(), "{plan}");
     assert!(!System::from_toml(&comparison.system_toml()).unwrap().node_list);
 }

@@ -1,6 +1,6 @@
 //! Properties of the recommendation, over generated scenarios.
 
-use concur::{Order, Scenario, System, regions};
+use concur::{Order, Scenario, System};
 use concur_core::Rng;
 use concur_lab::{Comparison, Search, SearchError};
 use std::fmt::Write;
@@ -60,7 +60,7 @@ fn search(scenario: &Scenario) -> Result<Comparison<'_>, SearchError> {
 }
 
 fn identities<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut identities: Vec<&str> = names.into_iter().map(regions::canonical_name).collect();
+    let mut identities: Vec<&str> = names.into_iter().map(concur_regions::canonical_name).collect();
     identities.sort_unstable();
     identities
 }
@@ -87,7 +87,7 @@ fn check_constraints(scenario: &Scenario, system: &System) {
             .members
             .iter()
             .filter(|member| namespace_in_system.members.is_empty() || namespace_in_system.members.contains(&member.name));
-        assert!(configured.jurisdiction.is_empty() || voters.all(|member| regions::find(&member.region).unwrap().is_in("EU")));
+        assert!(configured.jurisdiction.is_empty() || voters.all(|member| concur_regions::find(&member.region).unwrap().is_in("EU")));
     }
 }
 

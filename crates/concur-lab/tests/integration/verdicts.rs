@@ -144,7 +144,7 @@ fn overload_and_oversized_scenarios_are_rejected_with_their_limit() {
     );
     let slow_link = "link = [{ bandwidth = \"1 kbit/s\" }]\nworkload = { clients = 1000000, value_bytes = \"1 MiB\" }";
     assert!(rejection(&format!("{THREE_REGIONS}{RAFT}{slow_link}")).contains("no candidate sustains more than about"));
-    let clients = |count: usize| concur::regions::all()[..count].iter().map(|region| format!("{} = 1\n", region.id)).collect::<String>();
+    let clients = |count: usize| concur_regions::all()[..count].iter().map(|region| format!("{} = 1\n", region.id)).collect::<String>();
     assert!(rejection(&format!("[clients]\n{}", clients(41))).contains("the limit is 40"));
     assert!(rejection(&format!("[candidates]\nreplicas = 9\n[clients]\n{}", clients(30))).contains("the limit is 400,000"));
     assert!(rejection("[clients]\n\"a\\u001B[2J\" = 1").contains("C017"));

@@ -2,14 +2,14 @@
 //!
 //! An omitted key means its default, so defaults become explicit here. The specification has `None` only for what a file cannot say.
 
-use super::{Error, QuorumChoice};
+use super::Error;
 use crate::system::group_spec::GroupSpec;
 use crate::system::registry::CUSTOM_KIND;
 use crate::validation::placement::{resolve_voters, spelling_of};
 use crate::{Finding, Keyspace, Level, Member, Namespace, Order, Quorums, Route, Severity, System, ValidationError};
 use concur_core::{Ordering, ReplicaSet};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
-use concur_directory::{ClusterView, NamespaceSettings, NewNode, NodeView, RegionRule, STORE_KIND, Survival};
+use concur_directory::{ClusterView, NamespaceSettings, NewNode, NodeView, QuorumChoice, RegionRule, STORE_KIND, Survival};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -3,14 +3,14 @@
 //! A namespace or a route that the file cannot describe is left out. It is then unmanaged, so applying the file does not change it.
 
 use super::desired::{DEFAULT_NAMESPACE, holds_default_namespace, is_default_kind, is_node_list, stated_quorums};
-use super::{Error, Observed, QuorumChoice};
+use super::{Error, Observed};
 use crate::file::schema::set_read_level;
 use crate::system::group_spec::ANY_LEADER;
 use crate::system::node_address::complete_client_address;
 use crate::system::node_settings::MEMBERS_KEY;
-use crate::{DecisionMaking, Keyspace, Level, Member, Namespace, NamespaceKind, Order, Region, Route, System, regions};
+use crate::{DecisionMaking, Keyspace, Level, Member, Namespace, NamespaceKind, Order, Region, Route, System};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Subject, Voters};
-use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, NodeState, RegionRule};
+use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, NodeState, QuorumChoice, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -140,7 +140,7 @@ impl<'a> Exporter<'a> {
     fn add_regions(&mut self) {
         for known in &self.view.regions {
             let catalog_jurisdictions =
-                regions::find(&known.name).map(|_| BTreeSet::from_iter(regions::default_jurisdictions(&known.name)));
+                concur_regions::find(&known.name).map(|_| BTreeSet::from_iter(concur_regions::default_jurisdictions(&known.name)));
             let is_as_in_catalog = catalog_jurisdictions == Some(known.jurisdictions.iter().cloned().collect());
             if is_as_in_catalog && known.zone_of.is_none() && self.system.members.iter().any(|member| member.region == known.name) {
                 continue;

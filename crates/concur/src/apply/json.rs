@@ -1,7 +1,8 @@
 //! The JSON of a [`Plan`], which `concur diff -o json` prints.
 
-use super::{Layout, Move, Plan, PlannedChange, Replica, Restart, Tolerance, WriteLatency};
+use super::{Move, Plan, PlannedChange, Restart, WriteLatency};
 use crate::RoundTripSource;
+use concur_directory::apply::{Layout, Replica, Tolerance};
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

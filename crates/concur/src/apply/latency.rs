@@ -1,12 +1,13 @@
 //! Predicts the write latency of a namespace in each region of its cluster, before and after a change. Local reads trade it for the
 //! latency of strong reads, so a namespace that has them gets both.
 
-use super::{Layout, PlannedChange, Replica, Subject};
+use super::{PlannedChange, Subject};
 use crate::prediction::local_reads::leased_read;
-use crate::regions::canonical_name;
 use crate::system::DURATION_MAX;
 use crate::{Execution, Latency, Link, Member, Namespace, Network, Prediction, RoundTripSource, RoundTrips, System};
+use concur_directory::apply::{Layout, Replica};
 use concur_directory::{ClusterView, local_reads_wait};
+use concur_regions::canonical_name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

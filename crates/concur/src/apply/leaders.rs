@@ -1,10 +1,10 @@
 //! Finds the preferred leaders that cannot lead, because they do not vote. The cluster accepts such a preference, and ignores it.
 
 use super::desired::DEFAULT_NAMESPACE;
-use super::{Layout, PlannedChange, Subject};
+use super::{PlannedChange, Subject};
 use crate::System;
 use concur_directory::ClusterView;
-use concur_directory::apply::{ClusterSpec, DesiredNamespace, ExpectedMove};
+use concur_directory::apply::{ClusterSpec, DesiredNamespace, ExpectedMove, Layout};
 
 /// A sentence for each namespace whose own `lead` names none of the voters that it has after these changes and moves.
 pub(super) fn unmet_preferences(

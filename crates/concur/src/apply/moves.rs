@@ -1,10 +1,10 @@
 //! The moves that a cluster makes by itself once its nodes are those of a system, with their cost, and their part of a plan's text.
 
 use super::page::{Page, milliseconds};
-use super::{Layout, Plan, Replica, Subject, Tolerance, WriteLatency};
+use super::{Plan, Subject, WriteLatency};
 use crate::System;
 use concur_core::internal::pluralise;
-use concur_directory::apply::{ExpectedMove, MoveForecast};
+use concur_directory::apply::{ExpectedMove, Layout, MoveForecast, Replica, Tolerance};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! [`Observed`] is the state of a cluster that a system is compared with.
 
-use super::{Error, Observation, desired};
+use super::{Error, desired};
 use crate::System;
 use concur_core::internal::CollectMap;
 use concur_directory::ClusterView;
+use concur_directory::apply::Observation;
 use std::collections::BTreeMap;
 
 /// The port of the first member that [`Observed::of`] generates.
@@ -56,8 +57,7 @@ impl Observed {
     }
 
     /// Returns the part that the planner reads.
-    #[doc(hidden)]
-    pub fn observation(&self) -> Observation {
+    pub(crate) fn observation(&self) -> Observation {
         let mut observation = Observation::from(self.view.clone());
         observation.used_bytes.clone_from(&self.used_bytes);
         observation
@@ -67,28 +67,4 @@ impl Observed {
     pub(super) fn settings_of(&self, node: &str) -> Option<&BTreeMap<String, String>> {
         self.node_settings.get(node).filter(|settings| !settings.is_empty())
     }
-}
-
-/// Adds the regions, nodes and namespaces that only `other` has. Without a directory, a node lists only its own.
-pub fn merge_listing(view: &mut ClusterView, other: ClusterView) {
-    for region in other.regions {
-        if view.regions.iter().all(|known| known.name != region.name) {
-            view.regions.push(region);
-        }
-    }
-    for node in other.nodes {
-        if view.node(&node.name).is_none() {
-            view.nodes.push(node);
-        }
-    }
-    for mut namespace in other.namespaces {
-        if view.namespace(&namespace.name).is_none() {
-            namespace.is_primary &= view.namespaces.iter().all(|known| !known.is_primary);
-            view.namespaces.push(namespace);
-        }
-    }
-
-    view.regions.sort_by(|a, b| a.name.cmp(&b.name));
-    view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    view.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
 }

@@ -8,6 +8,7 @@ mod text;
 
 use super::{Action, Error, Observed, Plan, Subject, plan};
 use crate::{Document, Finding, System};
+use concur_directory::apply::StartRollout;
 use std::time::Duration;
 
 /// A node list in Europe and America, with one namespace that must stay in the EU.

@@ -4,9 +4,10 @@
 
 use super::moves::write_moves;
 use super::page::{Page, milliseconds};
-use super::{Action, Consent, Layout, Plan, PlannedChange, Replica, Restart, Step, Subject, WriteLatency};
+use super::{Action, Consent, Plan, PlannedChange, Restart, Step, Subject, WriteLatency};
 use crate::RoundTripSource;
 use concur_core::internal::pluralise;
+use concur_directory::apply::{Layout, Replica};
 use concur_directory::finding::quote_for_shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

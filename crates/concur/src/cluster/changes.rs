@@ -2,11 +2,13 @@
 //!
 //! The planner and the rollout are those of `concur apply`. This module observes the members for them, and performs their instructions.
 
-use crate::apply::{self, Consent, Instruction, Observed, Plan, Rollout, Step, merge_listing};
+use crate::apply::{self, Consent, Observed, Plan, Step};
 use crate::cluster::member_lookup::first_running;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings};
 use crate::{Cluster, ClusterError, DecisionMaking, ReconfigureError, Refused, RunningMember, System};
 use concur_core::{Epoch, Wire};
+use concur_directory::apply::{Instruction, Rollout, StartRollout};
+use concur_directory::merge_listing;
 use concur_peers::{APPLY_LEVEL, Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -174,7 +176,7 @@ impl Cluster {
         used_bytes: &BTreeMap<String, u64>,
         current_step: &mut Option<Step>,
     ) -> Result<Progress, ClusterError> {
-        let mut observation = apply::Observation::from(self.list().await?);
+        let mut observation = concur_directory::apply::Observation::from(self.list().await?);
         observation.used_bytes.clone_from(used_bytes);
 
         match rollout.next(&observation).map_err(apply::Error::from)? {

@@ -1,7 +1,7 @@
 //! Finds a running member of a [`Cluster`] by its name or its region.
 
-use crate::regions::canonical_name;
 use crate::{Cluster, ClusterError, RunningMember, Store};
+use concur_regions::canonical_name;
 
 impl Cluster {
     /// Returns the member with this name, or else a running member in this region.

@@ -55,7 +55,8 @@ impl Serialize for TomlValue<'_> {
 #[cfg(test)]
 mod tests {
     use crate::membership::{Configuration, Member, Role};
-    use crate::{Frontier, Limits, ReplicaId, Scenario, System};
+    use crate::{Limits, ReplicaId, Scenario, System};
+    use concur_core::Frontier;
     use concur_core::{Epoch, GroupId};
     use serde_json::json;
 

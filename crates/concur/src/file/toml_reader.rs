@@ -7,13 +7,13 @@ mod scenario;
 mod values;
 
 use crate::file::schema::{self, Kind, Table};
-use crate::file::spelling::closest_match;
 use crate::system::node_address::default_node_name;
 use crate::validation;
 use crate::{
     Bandwidth, Finding, Keyspace, Link, Location, Member, Namespace, Prediction, Quorums, Region, Route, Scenario, System, ValidationError,
 };
 use concur_core::internal::CollectMap;
+use concur_regions::closest_match;
 use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

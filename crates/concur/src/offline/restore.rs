@@ -2,6 +2,7 @@
 
 use crate::{RunError, System};
 use concur_backup::{Backup, FileOptions, RestoredBackup, RuleOverrides};
+use concur_node::ConfigureNode;
 use concur_node::NodeConfig;
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! [`Comparison`] sets the predictions of one system under several strategies side by side.
 
 use crate::apply::page::Page;
-use crate::regions::canonical_name;
 use crate::{DecisionMaking, Finding, Latency, Link, Prediction, RoundTripSource, RoundTrips, Severity, System, ValidationError};
+use concur_regions::canonical_name;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -21,7 +21,7 @@ impl System {
     /// Predicts the write latency at each voter under each of these strategies. Nothing runs: like [`predict`](Self::predict), it
     /// computes the latencies of an idle system from the round trips between its regions.
     ///
-    /// Unlike `predict`, it also estimates the round trips of regions that are named after [cities and countries](crate::places).
+    /// Unlike `predict`, it also estimates the round trips of regions that are named after [cities and countries](concur_regions::places).
     ///
     /// A strategy with a leader assumes the one that [`lead`](Self::lead) prefers, or else the best-placed voter. The table names it.
     ///

@@ -2,15 +2,16 @@
 //!
 //! `validate`, `check --latency` and the lab all use this module.
 
-use crate::regions::{self, canonical_name};
-use crate::{Link, places};
+use crate::Link;
 use concur_directory::FailureDomains;
-use concur_regions::{MEASUREMENT_DATE, ZONE_ROUND_TRIP, estimate_error_percent, estimated_round_trip, measured_round_trip};
+use concur_regions::{
+    MEASUREMENT_DATE, ZONE_ROUND_TRIP, canonical_name, estimate_error_percent, estimated_round_trip, measured_round_trip, places,
+};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The round trips of a system's links, with the [catalog](crate::regions) as a fallback.
+/// The round trips of a system's links, with the [catalog](concur_regions) as a fallback.
 ///
 /// ```
 /// use concur::{RoundTripSource, RoundTrips};
@@ -68,17 +69,17 @@ impl<'s> RoundTrips<'s> {
     }
 
     /// Returns the round trip between two regions, if it is known. Within one region, only a link can provide it.
-    /// An [availability zone](regions::find_by_zone) has the round trips of its region, and is 1 ms from the other zones.
+    /// An [availability zone](concur_regions::find_by_zone) has the round trips of its region, and is 1 ms from the other zones.
     pub fn between(&self, a: &str, b: &str) -> Option<RoundTrip> {
         let (a, b) = region_pair(a, b);
         if let Some(&time) = self.configured_rtts.get(&(a, b)) {
             return Some(RoundTrip { time, source: RoundTripSource::Configured });
         }
-        let [region_a, region_b] = [a, b].map(|name| regions::find_by_zone(name).map_or(name, |region| region.id));
+        let [region_a, region_b] = [a, b].map(|name| concur_regions::find_by_zone(name).map_or(name, |region| region.id));
         if a != b && (region_a, region_b) != (a, b) {
             return self.between_zones_of(region_a, region_b);
         }
-        let position = |name| places::position(name).filter(|_| self.knows_places || regions::find(name).is_some());
+        let position = |name| places::position(name).filter(|_| self.knows_places || concur_regions::find(name).is_some());
         let (from, to) = (position(a)?, position(b).filter(|_| a != b)?);
         Some(match measured_round_trip(a, b) {
             Some(time) => RoundTrip { time, source: RoundTripSource::Measured { date: MEASUREMENT_DATE } },
@@ -123,7 +124,7 @@ pub(crate) fn region_pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
     // The canonical names of `eastus-2` and `me-west-1` belong to other places.
     let [a, b] = [a, b].map(|name| {
         let canonical = canonical_name(name);
-        if canonical == name || regions::find(name).is_some_and(|region| region.id == canonical) { canonical } else { name }
+        if canonical == name || concur_regions::find(name).is_some_and(|region| region.id == canonical) { canonical } else { name }
     });
     (a.min(b), a.max(b))
 }

@@ -240,6 +240,7 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::Member;
+    use concur_node::ConfigureNode;
 
     #[test]
     fn node_addresses_are_normalised() {

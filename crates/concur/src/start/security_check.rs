@@ -21,13 +21,13 @@ impl System {
         for (kind, address, setting) in self.ineffective_listener_settings(addresses) {
             // While a cluster switches to TLS, its members need their certificates to dial those that have switched.
             let prepares_for_tls = kind == ListenerKind::Peer && self.insecure && !concur_tls::is_tls(address);
-            if !options.accepts_ineffective_settings && !prepares_for_tls {
+            if !options.command_line.accepts_ineffective_settings && !prepares_for_tls {
                 setting.refuse_if_new(data_dir)?;
             }
             settings.push(setting);
         }
 
-        for variable in &options.unused_password_variables {
+        for variable in &options.command_line.unused_password_variables {
             let setting = IneffectiveSetting {
                 id: variable.clone(),
                 message: format!("{variable} is set, but a node does not read it"),
@@ -40,7 +40,7 @@ impl System {
         for IneffectiveSetting { message, advice, .. } in &settings {
             tracing::warn!("warning[C072]: {message}; {advice}");
         }
-        if options.accepts_ineffective_settings {
+        if options.command_line.accepts_ineffective_settings {
             settings.clear();
         }
         Ok(settings)
@@ -102,7 +102,8 @@ mod tests {
         assert_eq!(start(&system, &options, "127.0.0.1:1", &mixed), Some(0));
         assert_eq!(start(&system, &options, "127.0.0.1:1", &mixed[1..]), None, "no listener uses the CA");
 
-        let as_in_etcd = ServeOptions { accepts_ineffective_settings: true, ..options };
+        let command_line = concur_server::CommandLineOptions { accepts_ineffective_settings: true, ..Default::default() };
+        let as_in_etcd = ServeOptions { command_line, ..options };
         assert_eq!(start(&system, &as_in_etcd, "127.0.0.1:1", &mixed[1..]), Some(0));
     }
 

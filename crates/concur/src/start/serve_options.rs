@@ -21,8 +21,6 @@ pub struct ServeOptions {
     pub advertise_client: Vec<String>,
     /// The node's region, if the system gives it none. The data directory records it, and it cannot change.
     pub region: Option<String>,
-    /// The name to show in member lists, if the system names the member by its address.
-    pub display_name: Option<String>,
     /// Whether to remove all other members from the stored configuration first, as etcd's `--force-new-cluster` does. Acknowledged
     /// writes may be lost.
     pub force_new_cluster: bool,
@@ -38,17 +36,6 @@ pub struct ServeOptions {
     pub node_list: Option<crate::NodeList>,
     /// Members without a vote, which this node adds to the system's namespaces unless they are or were members. They start with `joins`.
     pub observers: Vec<crate::Member>,
-    /// Whether this node adds or rebuilds the system's members when they start without data, as ZooKeeper does. Removed members stay removed.
-    pub admits_listed_members: bool,
-    /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
-    /// disagrees, it takes precedence and the mismatch is logged.
-    pub described_once: bool,
-    /// Whether a listener that is more open than its security settings causes only a warning in the log, as in etcd and ZooKeeper.
-    #[doc(hidden)]
-    pub accepts_ineffective_settings: bool,
-    /// The environment variables that have a password for `root`, and that the program does not read.
-    #[doc(hidden)]
-    pub unused_password_variables: Vec<String>,
     /// Which revisions automatic compaction keeps.
     pub retention: Retention,
     /// The authentication options: tokens and password hashing.
@@ -80,9 +67,8 @@ pub struct ServeOptions {
     pub trees: BTreeMap<String, TreeOptions>,
     /// The options of the trees that `trees` does not list. Their listen addresses are ignored.
     pub other_trees: TreeOptions,
-    /// The [node settings](crate::System::node_settings) that the program has set itself, such as from flags. A plan asks for no restart
-    /// because a file omits one of them.
-    pub overridden_settings: Vec<String>,
+    /// The options that only the `concur` program sets. Leave them at their default.
+    pub command_line: concur_server::CommandLineOptions,
     /// The program's own protocols and kinds of namespaces.
     pub registry: crate::Registry,
 }

@@ -12,6 +12,7 @@ use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Finding, Member, PeerManagement, Registry, RunError, System, ValidationError};
 use concur_core::{GroupId, ReplicaId};
 use concur_kv_service::{StoreOptions, store_kinds};
+use concur_node::ConfigureNode;
 use concur_node::handle::IN_FLIGHT_BYTES_MAX;
 use concur_node::{GroupOptions, Kinds, NodeConfig, NodeMember, group_id};
 #[cfg(feature = "serve")]
@@ -46,7 +47,7 @@ impl System {
 
         let node = NodeConfig {
             join_existing: options.joins,
-            initial_cluster_only_at_bootstrap: options.described_once,
+            initial_cluster_only_at_bootstrap: options.command_line.described_once,
             jurisdictions: if options.node_list.is_some() { known_jurisdictions(self, &config) } else { self.jurisdictions_by_region() },
             zones: self.stated_zones(),
             namespace_jurisdictions: self.jurisdictions_by_group(),
@@ -83,9 +84,9 @@ impl System {
             strategies: crate::all_strategies(),
             trees,
             observers: options.observers.iter().cloned().map(to_observer).collect(),
-            is_ensemble: options.admits_listed_members && node.members.len() + options.observers.len() > 1,
+            is_ensemble: options.command_line.admits_listed_members && node.members.len() + options.observers.len() > 1,
             advertised_clients: options.advertise_client.clone(),
-            display_name: options.display_name.clone(),
+            display_name: options.command_line.display_name.clone(),
         };
         Ok(ServerPlan { node, kinds, listeners, frontends })
     }
@@ -123,13 +124,41 @@ impl System {
         }
     }
 
-    /// The configuration of the member `name`, without the options of a process, jurisdictions or extensions.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`RunError::NoSuchMember`] if no member has that name, and [`RunError::Invalid`] for a [node list](Self::node_list).
-    #[doc(hidden)]
-    pub fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
+    fn etcd_group_id(&self) -> GroupId {
+        group_id(self.primary_name())
+    }
+
+    fn group_options(&self) -> Vec<GroupOptions> {
+        let members = self.numbered_members();
+        let options = |group: GroupSpec| GroupOptions {
+            id: group_id(&group.name),
+            kind: group.kind.clone(),
+            strategy: group.strategy.0,
+            order: group.ordering(),
+            quorums: group.quorum_system(&members),
+            observers: group.observers,
+            volume: group.volume,
+            executes_everywhere: group.execution == Execution::Everywhere,
+            settings: group.settings(),
+            checkpoint_bytes: self.limits.checkpoint_bytes,
+            name: group.name,
+        };
+        self.groups().map(options).collect()
+    }
+
+    /// Returns the namespaces that any member may host: those without a member list or a jurisdiction.
+    #[cfg(feature = "serve")]
+    fn unrestricted_namespaces(&self) -> BTreeSet<String> {
+        let unrestricted_namespaces =
+            self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
+        unrestricted_namespaces.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
+    }
+}
+
+impl ConfigureNode for System {
+    type Error = RunError;
+
+    fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
         if self.node_list {
             let what = "a node of a list cannot be prepared offline".into();
             let why = "the nodes choose their first voters together, when they start";
@@ -192,36 +221,6 @@ impl System {
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             threads_max: 1,
         })
-    }
-
-    fn etcd_group_id(&self) -> GroupId {
-        group_id(self.primary_name())
-    }
-
-    fn group_options(&self) -> Vec<GroupOptions> {
-        let members = self.numbered_members();
-        let options = |group: GroupSpec| GroupOptions {
-            id: group_id(&group.name),
-            kind: group.kind.clone(),
-            strategy: group.strategy.0,
-            order: group.ordering(),
-            quorums: group.quorum_system(&members),
-            observers: group.observers,
-            volume: group.volume,
-            executes_everywhere: group.execution == Execution::Everywhere,
-            settings: group.settings(),
-            checkpoint_bytes: self.limits.checkpoint_bytes,
-            name: group.name,
-        };
-        self.groups().map(options).collect()
-    }
-
-    /// Returns the namespaces that any member may host: those without a member list or a jurisdiction.
-    #[cfg(feature = "serve")]
-    fn unrestricted_namespaces(&self) -> BTreeSet<String> {
-        let unrestricted_namespaces =
-            self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
-        unrestricted_namespaces.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
     }
 }
 

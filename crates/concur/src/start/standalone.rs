@@ -4,6 +4,7 @@ use crate::cluster::RunningMember;
 use crate::system::node_address::is_loopback_host;
 use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
 use crate::{Member, Network, NodeList, RunError, Security, ServeOptions, System, Transport};
+use concur_node::ConfigureNode;
 use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, Kinds, NodeConfig, NodeMember, StreamProtocol};
 use concur_server::{ListenAddresses, ListenerSecurity, LocalTransport, NodeListeners, Owner, ServerError, ServerPlan, StartPolicy};
@@ -67,8 +68,8 @@ impl System {
         if let Some(list) = &serve_options.node_list {
             reported_settings.insert(MEMBERS_KEY.into(), format_node_list(list.nodes.iter()));
         }
-        if !serve_options.overridden_settings.is_empty() {
-            reported_settings.insert(OVERRIDES_KEY.into(), format_overrides(&serve_options.overridden_settings));
+        if !serve_options.command_line.overridden_settings.is_empty() {
+            reported_settings.insert(OVERRIDES_KEY.into(), format_overrides(&serve_options.command_line.overridden_settings));
         }
 
         let declared_cluster = file.node_list.then(|| file.declared_cluster());

@@ -1,10 +1,10 @@
 //! `GroupSpec` holds the effective choices of one namespace, after inheritance from its system.
 
-use crate::regions::canonical_name;
 use crate::validation::placement::Placements;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
 use concur_core::{Level, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::{NamespaceSettings, Survival};
+use concur_regions::canonical_name;
 use std::time::Duration;
 
 /// As the only entry of a namespace's `lead`, this overrides the system's preferred leaders with none.

@@ -1,8 +1,7 @@
 //! The checks of names that several validation rules share.
 
-use crate::file::spelling::closest_match;
-use crate::regions::canonical_name;
 use crate::{Finding, System};
+use concur_regions::{canonical_name, closest_match};
 
 /// The maximum length of a namespace's name, and of the names in a node list.
 pub(super) const NAMESPACE_CHARS_MAX: usize = 64;

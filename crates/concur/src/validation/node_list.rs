@@ -5,7 +5,6 @@
 use super::names::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
 use super::survival::{check_survival, check_tie_break_keys};
 use super::zones::suggest_admission;
-use crate::file::spelling::closest_match;
 use crate::system::node_address::{complete_client_address, complete_peer_address};
 use crate::system::{LISTED_NODES_MAX, VOTERS_MAX};
 use crate::validation::placement::{PlacementKeys, Placements, resolve_voters, spelling_of};
@@ -13,6 +12,7 @@ use crate::{DecisionMaking, Finding, Namespace, NamespaceKind, Network, PeerMana
 use concur_core::internal::pluralise;
 use concur_core::{REPLICAS_MAX, ReplicaSet};
 use concur_directory::Survival;
+use concur_regions::closest_match;
 
 /// `system` has its members' addresses as they were written.
 pub(super) fn check_node_list(system: &System, findings: &mut Vec<Finding>) {

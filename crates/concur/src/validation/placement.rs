@@ -3,11 +3,11 @@
 //! The cluster's own planner makes the choice, as for the first namespace on idle nodes. A running cluster also considers the load, so it
 //! may choose other nodes that are as good.
 
-use crate::regions::canonical_name;
 use crate::system::VOTERS_MAX;
 use crate::{Member, Namespace, Route, System};
 use concur_core::{Phase, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::{Command, Directory, FailureDomains, NamespaceSpec, Placement, RegionRule, Survival};
+use concur_regions::canonical_name;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,7 +1,7 @@
 //! Validation rules for zones, and for labels that the catalog has learned to read differently.
 
 use super::names::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
-use crate::{Finding, Severity, System, ValidationError, regions};
+use crate::{Finding, Severity, System, ValidationError};
 use std::collections::BTreeSet;
 
 /// Aligns the further lines of a fix with its first.
@@ -47,7 +47,7 @@ fn check_misread_labels(system: &System, findings: &mut Vec<Finding>) {
         if !checked.insert(label) || system.configured_jurisdiction(label).is_some() {
             continue;
         }
-        let (Some(released), Some(region)) = (regions::find_released(label), regions::find(label)) else { continue };
+        let (Some(released), Some(region)) = (concur_regions::find_released(label), concur_regions::find(label)) else { continue };
         if released.country == region.country {
             continue;
         }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use concur::kv::{Command, Revision};
 use concur::watch::Watch;
 use concur::{
-    ApplyContext, Change, ClientError, Consistency, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order,
-    RunningMember, StateMachine, System, Transport,
+    ApplyContext, Change, ClientError, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember,
+    StateMachine, System, Transport,
 };
+use concur_core::Consistency;
 use concur_testkit::TIMEOUT;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -2,7 +2,9 @@
 
 use crate::started::wait_until_started;
 use concur::membership::Change;
-use concur::{Corrupt, Footprint, GroupObserver, GroupView, Kv, Level, Network, Refused, StateLost, StopReason, System};
+use concur::{Corrupt, Footprint, GroupObserver, GroupView, Level, Network, Refused, StopReason, System};
+use concur_core::StateLost;
+use concur_kv::Kv;
 use concur_testkit::TIMEOUT;
 use tokio::time::timeout;
 

@@ -28,6 +28,8 @@ mod binding;
 mod certificates;
 #[cfg(feature = "serve")]
 mod client_frontend;
+#[cfg(feature = "serve")]
+mod command_line_options;
 mod lifecycle;
 #[cfg(feature = "serve")]
 mod namespace_ports;
@@ -48,6 +50,8 @@ pub use binding::{ListenAddresses, LocalTransport, bind_local_member, bind_membe
 pub use certificates::ListenerSecurity;
 #[cfg(feature = "serve")]
 pub use client_frontend::ClientFrontend;
+#[cfg(feature = "serve")]
+pub use command_line_options::CommandLineOptions;
 #[cfg(feature = "serve")]
 pub use concur_etcd_api::SPLIT_TXN_OPS_MAX;
 #[cfg(feature = "serve")]

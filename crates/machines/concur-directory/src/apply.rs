@@ -42,7 +42,7 @@ pub use layout::{Layout, Replica};
 pub use plan::{ChangePlan, PlanError, PlannedChange};
 pub use planner::{Observation, plan_changes};
 pub use request_risks::{reconfiguration_risk, request_risks};
-pub use rollout::{Instruction, Rollout};
+pub use rollout::{Instruction, Rollout, StartRollout};
 pub use spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 pub use step::{Action, Step, Subject};
 

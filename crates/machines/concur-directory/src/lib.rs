@@ -128,7 +128,9 @@ pub use state::{
 pub use tie_break::protection::ProtectionGap;
 pub use tie_break::{PairVoter, TieBreak};
 pub use view::TieBreakView;
-pub use view::{ClusterView, ErasureBacklog, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
+pub use view::{
+    ClusterView, ErasureBacklog, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView, merge_listing,
+};
 
 /// The name of the directory's group. No namespace can have it.
 pub const DIRECTORY_NAME: &str = "@directory";

@@ -617,3 +617,27 @@ fn sorted<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     names.sort_unstable();
     names
 }
+
+/// Adds the regions, nodes and namespaces that only `other` has. Without a directory, a node lists only its own.
+pub fn merge_listing(view: &mut ClusterView, other: ClusterView) {
+    for region in other.regions {
+        if view.regions.iter().all(|known| known.name != region.name) {
+            view.regions.push(region);
+        }
+    }
+    for node in other.nodes {
+        if view.node(&node.name).is_none() {
+            view.nodes.push(node);
+        }
+    }
+    for mut namespace in other.namespaces {
+        if view.namespace(&namespace.name).is_none() {
+            namespace.is_primary &= view.namespaces.iter().all(|known| !known.is_primary);
+            view.namespaces.push(namespace);
+        }
+    }
+
+    view.regions.sort_by(|a, b| a.name.cmp(&b.name));
+    view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    view.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
+}

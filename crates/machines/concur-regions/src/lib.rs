@@ -6,10 +6,13 @@
 //! [`implied_jurisdictions`]. Those two never change, so `catalog.csv` gets no new name or country. [`find`] and [`find_by_zone`] may
 //! learn, and new regions go into `additions.csv`.
 
+pub mod places;
 mod round_trips;
+mod spelling;
 mod zones;
 
 pub use round_trips::{MEASUREMENT_DATE, ZONE_ROUND_TRIP, estimate_error_percent, estimated_round_trip, measured_round_trip, round_trip};
+pub use spelling::{closest_match, suggest};
 pub use zones::{Site, find_by_zone, locate};
 
 use std::collections::HashMap;

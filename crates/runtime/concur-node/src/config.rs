@@ -533,3 +533,16 @@ pub(crate) struct Membership {
 const WINDOW_MAX: usize = 1024;
 /// Fits a request of 32 MiB, and keeps two batches within the largest frame.
 const MESSAGE_BYTES_MAX: usize = 48 << 20;
+
+/// A description of a cluster, from which each member's [`NodeConfig`] follows. `concur` implements this for its `System`.
+pub trait ConfigureNode {
+    /// Why there is no configuration.
+    type Error;
+
+    /// The configuration of the member `name`, without the options of a process, jurisdictions or extensions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member has that name, or if the members are a node list.
+    fn node_config(&self, name: &str) -> Result<NodeConfig, Self::Error>;
+}

@@ -4,7 +4,7 @@ use crate::access::password::{RootPasswordArgs, warn_of_outdated_profile};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::Args;
-use concur::RootResetError;
+use concur_server::RootResetError;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ impl ResetRootArgs {
         let usage = "pass the new password with --root-password-stdin, --root-password-file or --root-password";
         let password = self.password.read()?.ok_or_else(|| Failure::new(ExitStatus::UsageError, usage))?;
 
-        let warning = concur::reset_root_password(&self.data_dir, &password).map_err(|error| {
+        let warning = concur_server::reset_root_password(&self.data_dir, &password).map_err(|error| {
             let status = match error {
                 RootResetError::Refused(_) => ExitStatus::InvalidInput,
                 RootResetError::NoQuorum(_) => ExitStatus::NoQuorum,

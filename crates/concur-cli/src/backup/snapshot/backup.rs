@@ -187,11 +187,15 @@ impl BackupRestoreArgs {
         let BackupInputArgs { backups: locations, reader, .. } = &self.input;
         locations.iter().try_for_each(|location| reader.refuse_latest(location))?;
 
+        let system = self.new_member.build_system()?;
+        let name = self.new_member.name_in(&system)?;
+        let member = system.members.iter().find(|member| member.name == name);
+        let region = member.map(|member| member.region.clone()).unwrap_or_default();
+
         let mut options = reader.download_options();
-        (options.system, options.rule_overrides) = (self.new_member.build_system()?, self.rule_args.residency_overrides());
-        let name = self.new_member.name_in(&options.system)?;
-        let member = options.system.members.iter().find(|member| member.name == name);
-        options.region = Some(member.map(|member| member.region.clone()).unwrap_or_default());
+        options.rule_overrides = self.rule_args.residency_overrides();
+        options.jurisdictions = system.jurisdictions_of(&region);
+        options.region = Some(region);
 
         let backups = reader.open(locations, &options, self.rule_args.password_args.root_password_stdin)?;
         let (merged, mut warnings) = self.input.merge(&backups)?;
@@ -212,7 +216,7 @@ impl BackupRestoreArgs {
             print_message(MessageKind::Warning, &warning);
             warnings.push(warning);
         };
-        let member = self.new_member.restore_with(options.system, |system, name, data_dir| {
+        let member = self.new_member.restore_with(system, |system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;
             restored.warnings.into_iter().for_each(&mut warn);
             Ok(restored.namespaces)
@@ -234,7 +238,7 @@ impl BackupRestoreArgs {
 
 fn warn_of_unchecked(backup: &str, namespaces: Vec<&str>) {
     if !namespaces.is_empty() {
-        let names = concur::shard_names::join_namespaces(namespaces);
+        let names = concur_directory::shard_names::join_namespaces(namespaces);
         print_message(MessageKind::Warning, &format!("{backup}: not checked, because of --region: {names}"));
     }
 }

@@ -6,8 +6,8 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, records_table};
 use clap::{Args, Subcommand};
 use concur_client::TxnId;
-use concur_client::admin::{Admin, Error, PreparedPart};
-use concur_proto::concur::txn::v1::ListPartsResponse;
+use concur_client::admin::{Admin, Error};
+use concur_proto::concur::txn::v1::{ListPartsResponse, Part as PreparedPart};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

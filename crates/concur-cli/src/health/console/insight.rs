@@ -4,10 +4,12 @@
 use super::html::{Html, Selection, command, depth_buttons, element, link, prose, table, text};
 use super::sources::Source;
 use crate::health::insight::tables::{RECORD_HEADER, USAGE_HEADER, record_cells, top_cells, top_header, usage_rows};
+use crate::health::top_requests::{SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests};
 use crate::terminal::exit::CliResult;
-use concur::shard_names::keyspace_of_shard;
-use concur_client::admin::{Admin, ClusterMeasurements, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, UsageRequest};
-use concur_client::admin::{RequestEvent, RequestRecord, RequestStream, RequestsRequest};
+use concur_client::admin::{Admin, ClusterMeasurements, UsageRequest};
+use concur_client::admin::{RequestEvent, RequestStream, RequestsRequest};
+use concur_directory::shard_names::keyspace_of_shard;
+use concur_proto::concur::admin::v1::RequestRecord;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -4,10 +4,11 @@ use super::html::{Selection, command, element, link, prose, table, text};
 use super::sources::Reading;
 use crate::audit::evidence::{findings, sorted_namespaces};
 use crate::audit::report::residency;
-use concur::shard_names::keyspace_of_shard;
 use concur_charts::{Palette, Picture};
-use concur_client::directory::{AuditEntry, History, RegionRule};
+use concur_client::directory::{AuditEntry, RegionRule};
 use concur_core::internal::pluralise;
+use concur_directory::History;
+use concur_directory::shard_names::keyspace_of_shard;
 use std::collections::BTreeSet;
 
 const PAGE_ROWS: usize = 25;

@@ -4,11 +4,11 @@ use super::html::{Html, Selection, bar, command, element, link, prose, table, te
 use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
 use crate::audit::evidence::rule_text;
 use crate::keyspace::tables::{prefix_text, route_state, shard_filter};
-use concur::shard_names::keyspace_of_shard;
 use concur_charts::console::{ClusterMap, ClusterSite, NodeMarker};
 use concur_charts::{Palette, Picture, Unit};
-use concur_client::directory::RouteView;
 use concur_core::internal::pluralise;
+use concur_directory::RouteView;
+use concur_directory::shard_names::keyspace_of_shard;
 use concur_measure::Latencies;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +85,7 @@ fn cluster_map(overview: &Overview) -> ClusterMap {
             region => region,
         };
         if map.sites.last().is_none_or(|site| site.name != name) {
-            let position = concur::regions::find(node.region).map(|region| (region.latitude, region.longitude));
+            let position = concur_regions::find(node.region).map(|region| (region.latitude, region.longitude));
             map.sites.push(ClusterSite { name: name.into(), position, nodes: Vec::new() });
         }
         let marker = match (node.measured, node.led_count) {

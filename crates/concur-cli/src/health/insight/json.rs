@@ -1,8 +1,10 @@
 //! Usage, records and rankings as JSON.
 
 use super::tables::usage_total;
+use crate::health::top_requests::{TopBy, TopRow};
 use crate::terminal::output::insert_bytes;
-use concur_client::admin::{GapKind, KeyOperation, RequestGap, RequestRecord, TopBy, TopRow, UsageGroup, UsageResponse};
+use concur_client::admin::{GapKind, RequestGap};
+use concur_proto::concur::admin::v1::{KeyOperation, RequestRecord, UsageGroup, UsageResponse};
 use serde_json::{Value, json};
 use std::time::UNIX_EPOCH;
 

@@ -1,8 +1,9 @@
 //! Usage, records and rankings as cells of text, for the terminal and the console.
 
+use crate::health::top_requests::{TopBy, TopRow};
 use crate::terminal::output::{escape_bytes, format_size, or_dash};
-use concur_client::admin::{KeyOperation, RequestRecord, TopBy, TopRow, UsageGroup, UsageResponse};
 use concur_core::internal::{format_thousands, prefix_end};
+use concur_proto::concur::admin::v1::{KeyOperation, RequestRecord, UsageGroup, UsageResponse};
 use std::time::Duration;
 
 pub(crate) const USAGE_HEADER: [&str; 4] = ["PREFIX", "KEYS", "LIVE", "HISTORY"];

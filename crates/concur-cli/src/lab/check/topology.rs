@@ -46,8 +46,8 @@ pub(super) fn from_regions(names: &[String]) -> CliResult<(String, Topology)> {
     if names.len() > SITES_MAX {
         return Err(invalid_input(format!("--regions lists {} regions, but the limit is {SITES_MAX}", names.len())));
     }
-    if let Some(name) = names.iter().find(|name| concur::regions::find(name).is_none()) {
-        let suggestion = concur::regions::suggest(name).map(|suggestion| format!("; did you mean `{suggestion}`?")).unwrap_or_default();
+    if let Some(name) = names.iter().find(|name| concur_regions::find(name).is_none()) {
+        let suggestion = concur_regions::suggest(name).map(|suggestion| format!("; did you mean `{suggestion}`?")).unwrap_or_default();
         return Err(invalid_input(format!(
             "`{name}` is not an AWS, Google Cloud or Azure region (use --topology for your own sites){suggestion}"
         )));

@@ -5,8 +5,10 @@ use super::flags::{self, Settings};
 use crate::start::serve::{self, NodeSpec, TransportArg};
 use crate::terminal::exit::Failure;
 use clap::ValueEnum;
-use concur::{AuthOptions, HttpRules, Member, REQUEST_BYTES_MAX, Security, ServeLimits, ServeOptions, System, TlsOptions, Version};
+use concur::{AuthOptions, Member, REQUEST_BYTES_MAX, Security, ServeOptions, System, TlsOptions, Version};
 use concur_core::parse_go_duration;
+use concur_http::{HttpRules, ServeLimits};
+use concur_server::CommandLineOptions;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -60,13 +62,16 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         listen_metrics: parse_address_flag(settings, "listen-metrics-urls")?,
         private_metrics: settings.is_enabled("private-metrics"),
         advertise_client,
-        display_name,
+        command_line: CommandLineOptions {
+            display_name,
+            described_once: true,
+            accepts_ineffective_settings: true,
+            ..CommandLineOptions::default()
+        },
         force_new_cluster: settings.is_enabled("force-new-cluster"),
         recovery_audit_log: Some(settings.text("audit-log")).filter(|path| !path.is_empty()).map(Into::into),
         joins,
         new_cluster: !joins,
-        described_once: true,
-        accepts_ineffective_settings: true,
         retention,
         auth: AuthOptions {
             auth_token: settings.text("auth-token").into(),

@@ -3,7 +3,7 @@
 use super::ServeArgs;
 use crate::terminal::exit::Failure;
 use crate::terminal::text_file;
-use concur::restart_risk::set_unusable_file;
+use concur_node::restart_risk::set_unusable_file;
 use std::fs::File;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl ServeArgs {
         }
 
         if system.node_list {
-            system.report_as_edited_file();
+            concur_node::DeclaredCluster::from(&system).report_as_edited();
         }
         Ok(())
     }

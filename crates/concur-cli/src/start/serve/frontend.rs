@@ -1,7 +1,8 @@
 //! The flags of the client frontend, named as in etcd.
 
 use clap::Args;
-use concur::{HttpRules, ServeLimits, ServeOptions};
+use concur::ServeOptions;
+use concur_http::{HttpRules, ServeLimits};
 use std::time::Duration;
 
 /// Clients
@@ -53,7 +54,7 @@ pub(crate) struct FrontendArgs {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    concur::parse_duration(text).ok_or_else(|| "expected a duration with a unit, such as 20s".into())
+    concur_core::parse_duration(text).ok_or_else(|| "expected a duration with a unit, such as 20s".into())
 }
 
 impl FrontendArgs {

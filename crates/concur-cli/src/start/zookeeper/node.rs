@@ -8,9 +8,11 @@ use super::{TREE_NAMESPACE, authentication, own_host, tls};
 use crate::start::serve::{self, NodeSpec};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::text_file;
-use concur::zookeeper::{EnsembleServer, ServerConfig, Settings as TreeSettings, TreeOptions};
+use concur::zookeeper::{ServerConfig, Settings as TreeSettings, TreeOptions};
 use concur::{Member, Namespace, REQUEST_BYTES_MAX, ServeOptions, System};
+use concur_server::CommandLineOptions;
 use concur_tls::HTTPS;
+use concur_tree_service::EnsembleServer;
 use std::net::{Ipv6Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -88,9 +90,12 @@ impl ServerSpec {
             listen_metrics: metrics_listeners(settings)?,
             joins: ensemble.servers.get(&id).is_some_and(|server| server.is_observer),
             new_cluster: true,
-            described_once: true,
-            accepts_ineffective_settings: true,
-            admits_listed_members: true,
+            command_line: CommandLineOptions {
+                described_once: true,
+                accepts_ineffective_settings: true,
+                admits_listed_members: true,
+                ..CommandLineOptions::default()
+            },
             ..ServeOptions::default()
         };
         // To the operators of another machine, a loopback address would name their own server.
@@ -369,7 +374,7 @@ fn base_system(settings: &Settings, server: &ServerConfig) -> CliResult<System> 
     system.timeouts.heartbeat = millis("concur.heartbeatInterval")?.unwrap_or(system.timeouts.heartbeat.min(system.timeouts.election / 10));
     if let Some(text) = settings.text("concur.quotaBytes") {
         system.limits.quota_bytes =
-            concur::parse_size(text).ok_or_else(|| settings.unexpected("concur.quotaBytes", "a size such as 4GiB"))?;
+            concur_core::parse_size(text).ok_or_else(|| settings.unexpected("concur.quotaBytes", "a size such as 4GiB"))?;
     }
     system.limits.request_bytes_max = system.limits.request_bytes_max.max(server.frame_bytes_max + COMMAND_OVERHEAD_BYTES);
     Ok(system)

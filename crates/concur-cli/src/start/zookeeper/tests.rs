@@ -2,6 +2,7 @@
 
 use super::*;
 use concur::Quorums;
+use concur_node::ConfigureNode;
 use std::net::TcpListener;
 
 const SERVERS: &str = "server.1=a:2888:3888\nserver.2=b:2888:3888\nserver.3=c:2888:3888\n";

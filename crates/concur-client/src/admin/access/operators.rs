@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::{Response, Status};
 
-pub use pb::{ListOperatorsResponse as OperatorList, Operator, OperatorRole};
+pub use pb::OperatorRole;
+use pb::{ListOperatorsResponse as OperatorList, Operator};
 
 /// How an operator is identified.
 #[derive(Clone, Copy)]

@@ -9,6 +9,7 @@ use crate::admin::handle::Admin;
 use crate::admin::placement::reconfiguration::{Reconfiguration, SupersededChange};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
+use concur_directory::apply::StartRollout;
 use concur_directory::apply::{Instruction, Observation, Rollout};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -94,7 +95,7 @@ impl<'a> Executor<'a> {
                 self.confirm_settings(view).await;
                 self.await_new_namespaces(view).await;
                 let observed = self.admin.add_reports(observation.view).await?;
-                return Ok(Some(concur::plan(self.plan.system(), &observed)?));
+                return Ok(Some(concur::apply::plan(self.plan.system(), &observed)?));
             }
         }
         Ok(None)

@@ -6,13 +6,14 @@ use crate::admin::connection::connector::Connector;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, NodeView};
-use concur::apply::{Observed, merge_listing};
+use concur::apply::Observed;
 use concur_directory::health::stalled_move;
+use concur_directory::merge_listing;
 use futures_util::future::join_all;
 use std::time::Instant;
 
 impl Admin {
-    /// Reads the cluster's layout, the sizes of its namespaces and the settings of its nodes, for [`concur::plan`]. It changes nothing, and a
+    /// Reads the cluster's layout, the sizes of its namespaces and the settings of its nodes, for [`concur::apply::plan`]. It changes nothing, and a
     /// `viewer` may call it. It warns if the directory has no quorum.
     ///
     /// # Errors

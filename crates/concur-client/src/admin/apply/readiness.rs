@@ -102,7 +102,7 @@ fn describe_low_level(view: &ClusterView) -> String {
 
 /// Why an apply cannot begin now, such as a voter that is restarting. Other errors are the caller's to report.
 fn find_obstacle(desired: &System, observed: &Observed) -> Option<String> {
-    match concur::plan(desired, observed) {
+    match concur::apply::plan(desired, observed) {
         Ok(plan) => plan.changes.into_iter().find_map(|change| change.obstacle),
         Err(concur::apply::Error::NotReady(reason)) => Some(reason),
         Err(_) => None,

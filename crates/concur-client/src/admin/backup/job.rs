@@ -5,8 +5,7 @@ use super::cut::CutId;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::join_namespaces;
-use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
-use concur_backup::{Manifest, PrunedBackups, RemovableBackup, Retention};
+use concur_backup::{BackupSeries, BackupUpload, Manifest, PrunedBackups, RemovableBackup, Retention, SharedCuts};
 use concur_core::internal::pluralise;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -290,14 +289,14 @@ impl SeriesMember {
                 has_prefix.then(|| Self::Directory(directory.clone()))
             }
             BackupDestination::Stream(_) => None,
-            BackupDestination::Upload(upload) => Some(Self::Upload { series: upload.series(), name: upload.name().to_owned() }),
+            BackupDestination::Upload(upload) => Some(Self::Upload { series: upload.series().clone(), name: upload.name().to_owned() }),
         }
     }
 
     fn prune_older(&self, retention: &Retention, pruned: &mut PrunedBackups, emptied: &mut Vec<RemovableBackup>) -> io::Result<()> {
         match self {
             Self::Directory(directory) => retention.prune_directories(directory, BackupSeries::NAME_PREFIX, pruned, emptied),
-            Self::Upload { series, name } => concur_backup::BackupSeries::from(series.clone()).prune_by(retention, name, pruned, emptied),
+            Self::Upload { series, name } => series.prune_by(retention, name, pruned, emptied),
         }
     }
 

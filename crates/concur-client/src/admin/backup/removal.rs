@@ -8,7 +8,7 @@ use crate::error::texts::Cause;
 use concur::offline::BackupSeries;
 use concur_backup::{Manifest, RemovableBackup};
 use concur_core::GroupId;
-use concur_directory::{BackupRecord, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, format_backup_id};
+use concur_directory::{BackupRecord, History, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, format_backup_id};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -32,7 +32,7 @@ impl BackupToRemove {
     ///
     /// Fails if the series has no such backup.
     pub fn open_in_series(series: &BackupSeries, name: &str) -> std::io::Result<Self> {
-        RemovableBackup::open_in_series(&series.clone().into(), name).map(Self)
+        RemovableBackup::open_in_series(series, name).map(Self)
     }
 
     /// Its manifest, or the unencrypted part of that; `None` if its upload is unfinished.
@@ -48,7 +48,7 @@ impl BackupToRemove {
 
 impl Admin {
     /// Deletes a backup, and records that in the audit log. The user needs the role `backup`. Returns the
-    /// [ids](crate::directory::Backup::id) under which the log listed it, which are none for a fetched copy, or another cluster's backup.
+    /// [ids](concur_directory::Backup::id) under which the log listed it, which are none for a fetched copy, or another cluster's backup.
     /// If a bucket keeps its versions, nothing is recorded: receipts list it until it is [declared gone](Self::declare_backups_gone).
     ///
     /// # Errors
@@ -87,7 +87,7 @@ impl Admin {
         Ok(ids)
     }
 
-    /// Records the user's statement that the backups with these [ids](crate::directory::Backup::id) no longer exist.
+    /// Records the user's statement that the backups with these [ids](concur_directory::Backup::id) no longer exist.
     ///
     /// # Errors
     ///

@@ -57,7 +57,7 @@ impl Admin {
     pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
         let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
         let (file, root_password) = (file.as_ref(), root_password.as_deref());
-        files::check_local_path(file)?;
+        files::require_local_path(file)?;
         files::check_replaceable(file)?;
         let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
         let transfer = Transfer {

@@ -30,7 +30,7 @@ pub struct ReceiptStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RemainingCopy {
-    /// The [name](crate::directory::CopyKind::as_str) of its kind, such as `backup`. Later releases may add kinds.
+    /// The [name](concur_directory::CopyKind::as_str) of its kind, such as `backup`. Later releases may add kinds.
     pub kind: String,
     /// The name of the node, the namespace or the keyspace, or the id of the backup.
     pub name: String,

@@ -45,7 +45,7 @@ pub struct EraseWithinOptions {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct QueuedErasure {
-    /// The id of its [receipt](crate::directory::ErasureReceipt), which all shards of a keyspace share.
+    /// The id of its [receipt](concur_directory::ErasureReceipt), which all shards of a keyspace share.
     pub id: u64,
     /// The namespace.
     pub namespace: String,

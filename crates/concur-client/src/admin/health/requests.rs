@@ -1,11 +1,9 @@
 //! [`RequestStream`] merges the calls that the members of a namespace or a keyspace serve. No node forwards them, so it has a
-//! `subscription` at each member, and polls the list of members. `top` ranks the records.
+//! `subscription` at each member, and polls the list of members.
 
 mod subscription;
-mod top;
 
 pub use subscription::{GapKind, RequestEvent, RequestGap};
-pub use top::{SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
 
 use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::{RequestKind, client};

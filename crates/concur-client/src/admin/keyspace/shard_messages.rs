@@ -1,7 +1,7 @@
 //! The messages that several operations on keyspaces share.
 
 use crate::admin::error::Error;
-pub(in crate::admin) use concur::shard_names::{fold_shard_messages, join_namespaces};
+pub(in crate::admin) use concur_directory::shard_names::{fold_shard_messages, join_namespaces};
 use concur_directory::{ClusterView, KeyspaceView, health};
 
 pub(in crate::admin) fn missing_shards(view: &ClusterView, keyspace: &KeyspaceView) -> Option<String> {

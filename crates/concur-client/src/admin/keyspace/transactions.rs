@@ -5,10 +5,9 @@ use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::Result;
 use crate::admin::handle::Admin;
 use concur_kv::cross_txn::TxnId;
-pub use concur_proto::concur::txn::v1::part::State as PartState;
 use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
 use concur_proto::concur::txn::v1::{ListPartsRequest, ListPartsResponse, RecoverPartRequest};
-pub use concur_proto::concur::txn::v1::{Part as PreparedPart, RecoverPartResponse as RecoveredPart};
+use concur_proto::concur::txn::v1::{Part as PreparedPart, RecoverPartResponse as RecoveredPart};
 use std::time::Duration;
 
 /// The extra time for a member that first waits for a home without a quorum.

@@ -7,7 +7,7 @@ use concur_directory::{DIRECTORY_NAME, DirectoryRequest};
 use concur_proto::concur::admin::v1 as pb;
 use std::time::Duration;
 
-pub use pb::RecoverDirectoryResponse as DirectoryRecovery;
+use pb::RecoverDirectoryResponse as DirectoryRecovery;
 
 /// The shortest timeout of these calls, which wait for every node.
 const TIMEOUT_MIN: Duration = Duration::from_secs(90);

@@ -2,13 +2,11 @@
 
 use super::options::RestoreOptions;
 use crate::admin::error::{Error, Result};
-use crate::directory::{
-    ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule,
-};
+use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule};
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
-use concur_directory::{PlacementPlanner, RestorePolicy, drop_unknown_leaders};
+use concur_directory::{History, PlacementPlanner, RestorePolicy, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;
 use std::sync::OnceLock;
 

@@ -2,9 +2,9 @@
 
 use crate::admin::error::Error;
 use crate::admin::handle::Admin;
-use crate::directory::{NamespaceView, UndoneErasures};
+use crate::directory::NamespaceView;
 use concur_backup::UnconfirmedRevival;
-use concur_directory::RestoreGap;
+use concur_directory::{RestoreGap, UndoneErasures};
 use std::collections::BTreeMap;
 
 /// The result of [`Admin::restore`] or [`Admin::preview_restore`].

@@ -254,5 +254,5 @@ namespace = [{ name = "patients", jurisdiction = "il" }]
     assert!(plan(&system(&guessed), &cluster(&stated)).unwrap().is_empty());
     assert!(system(&guessed).validate().unwrap().warnings.iter().any(|warning| warning.code == "C019"));
 
-    assert_eq!(crate::regions::default_jurisdictions("eu-west-1 (Slough)"), [""; 0]);
+    assert_eq!(concur_regions::default_jurisdictions("eu-west-1 (Slough)"), [""; 0]);
 }

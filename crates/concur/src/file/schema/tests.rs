@@ -1,7 +1,7 @@
 //! Tests that cover every row of the schema.
 
 use super::*;
-use crate::Document;
+use crate::{Document, Level};
 use std::fmt::Debug;
 
 /// Returns values of a key's kind. At least one differs from any default.

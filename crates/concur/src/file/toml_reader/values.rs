@@ -3,9 +3,9 @@
 use super::{Section, TomlReader, format_choices};
 use crate::Finding;
 use crate::file::schema::{Field, Key, Kind, Presence, Value};
-use crate::file::spelling::closest_match;
 use concur_core::{Level, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
+use concur_regions::closest_match;
 use toml::de::DeValue;
 
 const LOCAL_READS_EXAMPLE: &str = "`local_reads = \"300 ms\"`";

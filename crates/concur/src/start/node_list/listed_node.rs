@@ -31,12 +31,6 @@ impl System {
         Ok(self.listed_node(name, options)?.name)
     }
 
-    /// Tells the nodes of this process that their file now has this content, so that their status compares the cluster with it.
-    #[doc(hidden)]
-    pub fn report_as_edited_file(&self) {
-        self.declared_cluster().report_as_edited();
-    }
-
     pub(crate) fn listed_node(&self, name: Option<&str>, options: &ServeOptions) -> Result<ListedNode, RunError> {
         self.validate()?;
         let node_error = |error| RunError::Node { name: name.unwrap_or("this node").into(), error };
@@ -135,6 +129,12 @@ impl System {
             executes_everywhere: group.execution == Execution::Everywhere,
             settings,
         }
+    }
+}
+
+impl From<&System> for DeclaredCluster {
+    fn from(system: &System) -> Self {
+        system.declared_cluster()
     }
 }
 

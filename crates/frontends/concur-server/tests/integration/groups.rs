@@ -8,6 +8,7 @@ use concur_client::{Client, Options, Store};
 use concur_core::{ApplyContext, Corrupt, Footprint, ReplicaId, ReplicaSet, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::{StoreOptions, store_kinds};
+use concur_node::ConfigureNode;
 use concur_node::handle::Refused;
 use concur_node::{GroupError, GroupOptions, Groups, Node, NodeConfig, NodeControl, NodeError, PeerTransport, group_id};
 use concur_proto::etcdserverpb::{RangeRequest, kv_client::KvClient};
@@ -205,7 +206,7 @@ async fn third_group_starts_and_stops_beside_a_store_and_a_custom_machine(thread
         cluster.nodes[0]
             .groups
             .get("counter")
-            .is_some_and(|group| group.handle::<Counter>().is_some() && group.handle::<concur::Kv>().is_none())
+            .is_some_and(|group| group.handle::<Counter>().is_some() && group.handle::<concur_kv::Kv>().is_none())
     );
     cluster.start_group(&third_group).await;
     assert_eq!([cluster.get_value("third", "first").await, cluster.get_value("third", "second").await], ["written", "written"]);

@@ -24,6 +24,19 @@ pub struct Rollout {
     remaining: ChangePlan,
 }
 
+/// A plan that can be carried out. `concur` implements this for its public plan, whose users need no [`Rollout`].
+pub trait StartRollout {
+    /// Why the plan is refused.
+    type Error;
+
+    /// Starts to carry the plan out.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a consent is missing, or if a change has an obstacle.
+    fn rollout(&self, granted: &[Consent]) -> Result<Rollout, Self::Error>;
+}
+
 /// What the caller of a [`Rollout`] does next. A failed instruction has no effect, and one with an unknown outcome need not be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "only one exists at a time")]

@@ -59,7 +59,7 @@ fn parse_entry(text: &str, earlier: &[Entry]) -> Result<Entry, Error> {
 fn new_members(system: &System, entries: &[Entry]) -> Vec<Member> {
     let is_region = |key: &String| {
         let is_repeated = entries.iter().filter(|entry| entry.key.as_ref() == Some(key)).count() > 1;
-        is_repeated || system.regions.contains_key(key) || concur::regions::find(key).is_some()
+        is_repeated || system.regions.contains_key(key) || concur_regions::find(key).is_some()
     };
     // The keys of one list mean the same.
     let keys_are_regions = entries.iter().filter_map(|entry| entry.key.as_ref()).any(is_region);

@@ -87,7 +87,7 @@ fn edit(document: &mut DocumentMut, system: &System, members: &[Member]) -> Opti
 
     write_members(document, members)?;
     for Member { region, .. } in members {
-        if !region.is_empty() && !system.regions.contains_key(region) && concur::regions::find(region).is_none() {
+        if !region.is_empty() && !system.regions.contains_key(region) && concur_regions::find(region).is_none() {
             sub_table(document.as_table_mut(), "regions")?.insert(region, Item::Table(Table::new()));
         }
     }

@@ -10,8 +10,9 @@ use crate::protected_system::host_of;
 use crate::rotation::readiness::find_stale_files;
 use crate::{Bundle, BundleKind, Deployment, Error, ErrorKind, InstallReport, files};
 use concur::apply::{self, Plan};
-use concur_client::admin::{self, Admin, ApplyOptions, Certificate, Notice};
+use concur_client::admin::{self, Admin, ApplyOptions, Notice};
 use concur_client::directory::{DirectoryRequest, NodeState, NodeView};
+use concur_proto::concur::admin::v1::Certificate;
 use futures_util::{StreamExt, stream};
 use std::cell::RefCell;
 use std::time::{Duration, Instant, SystemTime};
@@ -184,7 +185,7 @@ impl Site for RemoteSite<'_> {
     async fn plan_apply(&self) -> Result<Plan, Error> {
         let system = self.deployment.system();
         let observed = self.admin()?.with_listener(self.listener).observe_when_ready(system, self.wait_time).await?;
-        Ok(concur::plan(system, &observed).map_err(admin::Error::from)?)
+        Ok(concur::apply::plan(system, &observed).map_err(admin::Error::from)?)
     }
 
     async fn apply(&self, plan: &Plan, allow: Vec<apply::Consent>) -> Result<(), Error> {
@@ -285,7 +286,7 @@ impl<'a> RemoteSite<'a> {
             return Err(Error::unreachable(reason));
         }
 
-        match concur::plan(self.deployment.system(), &observed) {
+        match concur::apply::plan(self.deployment.system(), &observed) {
             Ok(apply) => Ok(ClusterState { view: observed.view, apply }),
             Err(apply::Error::NotReady(reason)) => Err(Error::unreachable(reason)),
             Err(error) => Err(Error::from(admin::Error::from(error)).with_context("the file cannot be applied to this cluster")),

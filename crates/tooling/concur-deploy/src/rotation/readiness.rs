@@ -5,7 +5,8 @@
 
 use crate::certificates::{NodeIdentity, Phase, RotationState};
 use crate::{Deployment, Error};
-use concur_client::admin::{Certificate, NodeCertificates};
+use concur_client::admin::NodeCertificates;
+use concur_proto::concur::admin::v1::Certificate;
 use concur_tls::CertificateSummary;
 use std::collections::BTreeSet;
 

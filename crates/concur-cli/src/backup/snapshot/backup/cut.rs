@@ -32,7 +32,7 @@ impl BackupCutArgs {
             scope = Some(require_keyspace(&admin.list().await?, name)?.txn_scope());
         }
         let ((id, names), ttl_s) = (admin.cut_backup(scope.as_deref(), self.ttl).await?, self.ttl.as_secs());
-        let subject = concur::shard_names::join_namespaces(names.iter().map(String::as_str));
+        let subject = concur_directory::shard_names::join_namespaces(names.iter().map(String::as_str));
         print_message(MessageKind::Note, &format!("save {subject} within {ttl_s} s: `concur backup save DIR --region REGION --cut {id}`"));
         self.output.print(&json!({ "cut": id.to_string(), "scope": id.scope, "namespaces": names, "ttl_s": ttl_s }), |_| format!("{id}\n"))
     }

@@ -43,17 +43,17 @@ impl BackupFetchArgs {
         }
 
         let mut options = self.reader.download_options();
-        options.region = Some(self.region.unwrap_or_default());
-        if let Some(file) = &self.config {
-            options.system = crate::start::serve::system_from_file(file)?;
-        }
+        let system = self.config.as_deref().map(crate::start::serve::system_from_file).transpose()?.unwrap_or_default();
+        let region = self.region.unwrap_or_default();
+        options.jurisdictions = system.jurisdictions_of(&region);
+        options.region = Some(region);
 
         self.reader.refuse_latest(&self.backup)?;
         let Some(backup) = self.reader.find_stored(&self.backup)? else {
             return Err(Failure::new(ExitStatus::InvalidInput, format!("{} is neither a URL nor an encrypted backup", self.backup)));
         };
         let directory = self.directory.or(self.out).unwrap_or_default();
-        let files = backup.download_to(&directory, &options.into()).map_err(input_failure)?;
+        let files = backup.download_to(&directory, &options).map_err(input_failure)?;
 
         let (count, total) = (files.iter().filter(|name| name.ends_with(".snapshot")).count(), backup.summary().namespaces.len());
         let value = json!({ "backup": backup.location(), "directory": directory.display().to_string(), "files": files });

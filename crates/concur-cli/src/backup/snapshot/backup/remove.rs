@@ -11,8 +11,8 @@ use crate::terminal::output::OutputArgs;
 use clap::Args;
 use concur_backup::{BackupLocation, BackupSeries};
 use concur_client::admin::BackupToRemove;
-use concur_client::directory::{format_backup_id, parse_backup_id};
 use concur_core::internal::pluralise;
+use concur_directory::{format_backup_id, parse_backup_id};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -54,7 +54,7 @@ impl BackupRemoveArgs {
         let (backup, series) = match (location.split(), location) {
             (Some((series, name)), _) => {
                 let series = self.storage.open_series(&series)?;
-                (BackupToRemove::open_in_series(&series.clone().into(), name), Some(series))
+                (BackupToRemove::open_in_series(&series, name), Some(series))
             }
             (None, BackupLocation::Path(path)) => (BackupToRemove::open(path), None),
             (None, _) => return Err(Failure::new(ExitStatus::UsageError, "a stream cannot be removed; pass --gone with its id")),

@@ -9,10 +9,9 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use concur::offline::{BackupSeries, BackupUpload};
-use concur::shard_names::fold_shard_messages;
-use concur_backup::{BackupLocation, Manifest, PrunedBackups};
+use concur_backup::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups};
 use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, CutId};
+use concur_directory::shard_names::fold_shard_messages;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -123,7 +122,7 @@ impl BackupSaveArgs {
         job.options.cuts.clone_from(&self.cut);
         job.keep = self.keep;
         job.age_max = self.max_age;
-        job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?.map(BackupSeries::from);
+        job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
         job.cut_ttl = self.cut_ttl;
         job.fail_on_skip = self.fail_on_skip;
         Ok(job)
@@ -152,7 +151,7 @@ impl BackupSaveArgs {
             _ => {}
         }
 
-        let series = BackupSeries::from(self.storage.open_series(location)?);
+        let series = self.storage.open_series(location)?;
         if self.recipients.is_empty() && !self.unencrypted {
             return refusal("a backup has all data and the password hashes: pass --recipients FILE to encrypt it, or --unencrypted");
         }
@@ -209,7 +208,7 @@ impl BackupSaveArgs {
 fn parse_age(text: &str) -> Result<Duration, String> {
     // An age of months is more likely than one of minutes, unless it follows days, as in `1d30m`.
     let may_mean_months = text.trim().ends_with(['m', 'M']) && !text.contains(['d', 'D']);
-    concur::parse_duration(text)
+    concur_core::parse_duration(text)
         .filter(|age| !age.is_zero() && !may_mean_months)
         .ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d; m could be mistaken for months".into())
 }

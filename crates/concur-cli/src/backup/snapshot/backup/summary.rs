@@ -20,7 +20,7 @@ pub(super) fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes
 }
 
 pub(super) fn describe_state(manifest: &Manifest) -> String {
-    let names = concur::shard_names::join_namespaces(manifest.failed.keys().chain(manifest.skipped.keys()).map(String::as_str));
+    let names = concur_directory::shard_names::join_namespaces(manifest.failed.keys().chain(manifest.skipped.keys()).map(String::as_str));
     let state = match (manifest.is_complete(), manifest.skipped.is_empty()) {
         (true, true) => "complete".into(),
         (true, false) => format!("complete, except for {names}"),

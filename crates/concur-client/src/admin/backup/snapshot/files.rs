@@ -4,19 +4,8 @@ use crate::admin::error::{Error, Result};
 use concur_backup::files::{Access, PendingFile};
 use std::path::Path;
 
-/// Refuses a path that is meant for another machine, such as `s3://bucket/key` or `host:/path`.
-///
-/// # Errors
-///
-/// Fails if the first of several components ends in a colon. With a leading `./`, such a path is local.
-pub fn check_local_path(path: &Path) -> Result {
-    match path.to_string_lossy().split_once('/') {
-        Some((first, _)) if first.ends_with(':') => Err(Error::invalid(format!(
-            "`{first}` begins a URL or a remote path, but only local paths are supported. Copy the files with another program, or write \
-             `./{first}` for a local directory"
-        ))),
-        _ => Ok(()),
-    }
+pub(in crate::admin) fn require_local_path(path: &Path) -> Result {
+    concur_backup::files::check_local_path(path).map_err(|error| Error::invalid(error.to_string()))
 }
 
 /// Refuses to replace a file that has contents, unless it is a snapshot. Pipes and devices lose nothing, so they pass.

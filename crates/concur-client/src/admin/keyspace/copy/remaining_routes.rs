@@ -5,8 +5,9 @@
 use super::shard::Shard;
 use super::{Run, copy_id};
 use crate::admin::handle::Admin;
-use crate::directory::{ClusterView, RouteView};
+use crate::directory::ClusterView;
 use bytes::Bytes;
+use concur_directory::RouteView;
 use concur_kv::cross_txn::FenceState;
 
 impl Admin {

@@ -1,12 +1,11 @@
 //! A copy's requests to single shards. All are idempotent, and are retried through short outages.
 
 use crate::admin::keyspace::copy_fences::origin_of;
-use crate::directory::RouteView;
 use crate::keyspace::router::{name_shard, refused, try_join_all};
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
 use concur_core::Epoch;
-use concur_directory::RouteOrigin;
+use concur_directory::{RouteOrigin, RouteView};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
     Answer, Compare, DeleteRange, KeyValue, KvError, LeaseId, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, Revision,

@@ -67,7 +67,7 @@ impl GroupView {
 
     /// If regions define the quorums, spells a new member's region as the other members do. A cloud region has several names.
     pub(super) fn with_known_region(&self, mut newcomer: Newcomer) -> Newcomer {
-        let is_same = |region: &&String| concur::regions::canonical_name(region) == concur::regions::canonical_name(&newcomer.region);
+        let is_same = |region: &&String| concur_regions::canonical_name(region) == concur_regions::canonical_name(&newcomer.region);
         let known_region = self.configuration.members.iter().map(|member| &member.region).find(is_same);
         if let Some(region) = known_region.filter(|_| self.group.quorums_by_region) {
             newcomer.region.clone_from(region);

@@ -12,10 +12,10 @@ use crate::admin::connection::directory_session::DirectorySession;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::placement::nodes::{default_client_address, start_command};
 use crate::connection::scope::locate;
-use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Outage, Placement};
+use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Placement};
 use concur::apply::Consent;
 use concur::membership::{ChangeError, Newcomer};
-use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
+use concur_directory::{Goal, Outage, PRIMARY_ALIAS, Progress};
 use std::time::Duration;
 
 /// A change, and the directory at its start.

@@ -142,7 +142,7 @@ fn find_added_member<'n>(view: &'n GroupView, newcomer: &Newcomer) -> Option<&'n
 
 /// Whether a new member has this client address and this region, as far as both sides name them.
 pub(super) fn is_same_machine(newcomer: &Newcomer, client: &str, region: &str) -> bool {
-    let is_same_region = concur::regions::canonical_name(region) == concur::regions::canonical_name(&newcomer.region);
+    let is_same_region = concur_regions::canonical_name(region) == concur_regions::canonical_name(&newcomer.region);
     // A node may report its host under another name than the operator's.
     let is_same_port = client.rsplit(':').next() == newcomer.client.rsplit(':').next();
     (client.is_empty() || newcomer.client.is_empty() || is_same_port) && (region.is_empty() || newcomer.region.is_empty() || is_same_region)

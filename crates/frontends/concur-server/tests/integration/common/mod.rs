@@ -15,7 +15,7 @@ use concur_kv_service::auth::{AuthOptions, Authenticator};
 use concur_kv_service::watch::{WatchHub, WatchLimits};
 use concur_kv_service::{ServingState, StoreHandle, WatchRequests};
 use concur_node::handle::{
-    self, Consistency, GroupRequest, GroupStatus, Handle, InFlightBudget, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, Stamp,
+    self, Consistency, GroupRequest, GroupStatus, InFlightBudget, Level, MemberStatus, PENDING_COMMANDS_MAX, Refused, Stamp,
 };
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Groups, Identity, group_id};

@@ -2,8 +2,8 @@
 
 use super::*;
 use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions, ErrorKind, Notice, QueuedErasure};
-use concur_client::directory::History;
 use concur_client::{Login, Options};
+use concur_directory::History;
 use concur_kv::{AuthCommand, Command};
 use std::path::Path;
 

@@ -6,8 +6,8 @@ use crate::rollout::survey::{ClusterState, DepartedMachine, Machine, Survey};
 use crate::rollout::{Consent, Risk};
 use crate::test_support::node;
 use crate::{BundleKind, Error, InstallReport};
-use concur::apply::{self, Plan};
-use concur::{Observed, System};
+use concur::System;
+use concur::apply::{self, Observed, Plan};
 use concur_directory::NodeState;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ impl World {
             namespace.voters.retain(|voter| !self.retired.contains(voter));
         }
 
-        let apply = concur::plan(&system(&self.members, &self.tables), &observed).unwrap();
+        let apply = concur::apply::plan(&system(&self.members, &self.tables), &observed).unwrap();
         Ok(ClusterState { view: observed.view, apply })
     }
 

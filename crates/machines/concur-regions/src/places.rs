@@ -1,10 +1,5 @@
-//! Countries and large cities, where a scenario's clients may be. Unlike [regions], they have no provider and no jurisdiction.
-//!
-//! ```
-//! assert_eq!(concur::places::find("new-york").map(|place| place.country), Some("US"));
-//! ```
+//! Countries and large cities, where a scenario's clients may be. Unlike [regions](crate::CloudRegion), they have no provider and no jurisdiction.
 
-use crate::regions;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
@@ -26,18 +21,18 @@ pub struct Place {
 ///
 /// A shared name means the country, or else the largest city. A country code selects another, as in `Valencia (ES)`.
 pub fn find(name: &str) -> Option<&'static Place> {
-    PLACES_BY_KEY.get(&search_key(name)).filter(|_| regions::find(name).is_none())
+    PLACES_BY_KEY.get(&search_key(name)).filter(|_| crate::find(name).is_none())
 }
 
 /// Returns the name closest to a misspelt name, if one is close enough. A short name is close to some place by chance, and gets none.
 pub fn suggest(name: &str) -> Option<&'static str> {
-    crate::file::spelling::closest_match(name, named_places().map(|(name, _)| name)).filter(|_| name.len() > 5)
+    crate::closest_match(name, named_places().map(|(name, _)| name)).filter(|_| name.len() > 5)
 }
 
 /// Returns the latitude and longitude of a cloud region, an availability zone or a place.
 pub fn position(name: &str) -> Option<(f64, f64)> {
-    match regions::find(name).or_else(|| regions::find_by_zone(name)) {
-        Some(region) => Some(regions::position_of(region)),
+    match crate::find(name).or_else(|| crate::find_by_zone(name)) {
+        Some(region) => Some(crate::position_of(region)),
         None => find(name).map(|place| (place.latitude, place.longitude)),
     }
 }
@@ -58,10 +53,18 @@ fn named_places() -> impl Iterator<Item = (&'static str, Place)> {
         let place = Place { name: names.split('|').next()?, country, latitude: latitude.parse().ok()?, longitude: longitude.parse().ok()? };
         Some(names.split('|').map(move |name| (name, place)))
     };
-    include_str!("../regions/places.csv").lines().filter_map(parse_line).flatten()
+    include_str!("../places.csv").lines().filter_map(parse_line).flatten()
 }
 
 /// Keeps the parenthesis, so that `Indiain` is not `India (IN)`.
 fn search_key(name: &str) -> String {
-    regions::normalize(name).replace(|character: char| !character.is_alphanumeric() && character != '(', "")
+    crate::normalize(name).replace(|character: char| !character.is_alphanumeric() && character != '(', "")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn place_is_found_without_its_case_and_spaces() {
+        assert_eq!(super::find("new-york").map(|place| place.country), Some("US"));
+    }
 }

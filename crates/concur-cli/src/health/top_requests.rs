@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A rate of records that suffices for [`TopRequests`], as the filter's `sample_above_per_second`.
-pub const SAMPLE_ABOVE_PER_SECOND: u32 = 5000;
+pub(crate) const SAMPLE_ABOVE_PER_SECOND: u32 = 5000;
 
 /// At this size, the lighter half of the rows is evicted.
 const ROWS_MAX: usize = 4096;
@@ -16,8 +16,7 @@ const CALL_COST_BYTES: u64 = 1024;
 
 /// What the calls of one row have in common, besides their name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum TopBy {
+pub(crate) enum TopBy {
     /// The IP address and the user.
     Client,
     /// Those, the member and the connection.
@@ -35,18 +34,17 @@ pub enum TopBy {
 
 /// The totals of similar calls. Among thousands of rows, the light ones are undercounted.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct TopRow {
+pub(crate) struct TopRow {
     /// The values for [`TopBy::label_names`].
-    pub labels: Vec<Vec<u8>>,
+    pub(crate) labels: Vec<Vec<u8>>,
     /// The number of calls.
-    pub call_count: u64,
+    pub(crate) call_count: u64,
     /// The size of their requests.
-    pub received_bytes: u64,
+    pub(crate) received_bytes: u64,
     /// The size of their responses.
-    pub sent_bytes: u64,
+    pub(crate) sent_bytes: u64,
     /// The most revisions by which a watch was behind.
-    pub lag: u64,
+    pub(crate) lag: u64,
     /// The number of calls by their rounded duration.
     durations_us: BTreeMap<u64, u64>,
     /// The most load that an eviction may have taken from this row. Without it, a late client could never catch up.
@@ -55,7 +53,7 @@ pub struct TopRow {
 
 /// Sums records by client, user, prefix or call.
 #[derive(Debug, Clone)]
-pub struct TopRequests {
+pub(crate) struct TopRequests {
     by: TopBy,
     prefix: Vec<u8>,
     separator: u8,
@@ -65,17 +63,17 @@ pub struct TopRequests {
 
 impl TopRequests {
     /// An empty ranking.
-    pub fn new(by: TopBy) -> Self {
+    pub(crate) fn new(by: TopBy) -> Self {
         Self { by, prefix: Vec::new(), separator: b'/', rows: BTreeMap::new(), evicted_load: 0 }
     }
 
     /// Makes [`TopBy::Prefix`] prefer keys with this prefix, and count their segments after it with this separator.
-    pub fn under(self, prefix: &[u8], separator: u8) -> Self {
+    pub(crate) fn under(self, prefix: &[u8], separator: u8) -> Self {
         Self { prefix: prefix.into(), separator, ..self }
     }
 
     /// Counts a record by its weight.
-    pub fn add(&mut self, record: &RequestRecord) {
+    pub(crate) fn add(&mut self, record: &RequestRecord) {
         if self.rows.len() >= ROWS_MAX {
             let mut loads = Vec::from_iter(self.rows.values().map(|row| row.load() + row.evicted_load));
             self.evicted_load = *loads.select_nth_unstable(ROWS_MAX / 2).1;
@@ -94,7 +92,7 @@ impl TopRequests {
     }
 
     /// The rows, with the most bytes, calls and lag first.
-    pub fn rows(&self) -> Vec<TopRow> {
+    pub(crate) fn rows(&self) -> Vec<TopRow> {
         let mut rows = Vec::from_iter(self.rows.iter().map(|(labels, row)| TopRow { labels: labels.clone(), ..row.clone() }));
         rows.sort_by_key(|row| Reverse(row.load()));
         rows
@@ -103,7 +101,7 @@ impl TopRequests {
 
 impl TopBy {
     /// The names of a row's labels.
-    pub fn label_names(self) -> &'static [&'static str] {
+    pub(crate) fn label_names(self) -> &'static [&'static str] {
         match self {
             Self::Client => &["client", "user", "call"],
             Self::Connection => &["client", "user", "member", "port", "call"],
@@ -132,7 +130,7 @@ impl TopBy {
 
 impl TopRow {
     /// The 99th percentile of the durations, rounded down by at most 6%.
-    pub fn p99(&self) -> Duration {
+    pub(crate) fn p99(&self) -> Duration {
         let mut slower_count = 0;
         let bucket = self.durations_us.iter().rev().find(|(_, count)| {
             slower_count += **count;
@@ -152,7 +150,7 @@ mod tests {
 
     #[test]
     fn segments_are_counted_after_the_prefix() {
-        let operations = vec![crate::admin::KeyOperation { key: "/app/jobs/1".into(), ..Default::default() }];
+        let operations = vec![concur_proto::concur::admin::v1::KeyOperation { key: "/app/jobs/1".into(), ..Default::default() }];
         let record = RequestRecord { operations, ..Default::default() };
         for (prefix, group) in [("", "/app/"), ("/a", "/app/"), ("/app", "/app/jobs/"), ("/app/", "/app/jobs/"), ("/b", "/app/")] {
             assert_eq!(TopBy::Prefix { depth: 1 }.labels(&record, prefix.as_bytes(), b'/')[0], group.as_bytes(), "{prefix}");
