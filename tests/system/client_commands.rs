@@ -204,7 +204,7 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
 #[tokio::test]
 async fn get_defaults_to_the_read_level_of_the_namespace() {
     let pages = Namespace { reads: concur::Level::Eventual, ..Namespace::new("pages") };
-    let forms = Namespace { freshness: Some(concur::Level::Causal), ..Namespace::new("forms") };
+    let forms = Namespace { reads: concur::Level::Causal, ..Namespace::new("forms") };
     let cluster = System { quorum_size: 3, namespaces: vec![pages, forms], ..System::default() }.concur().await.unwrap();
     let cli = Cli::for_cluster(&cluster);
     cli.run_until_exit_code(0, &["put", "k", "v", "-n", "pages"]);

@@ -157,7 +157,7 @@ impl TargetCluster<'_> {
         self.place(&mut group, recommendation);
 
         // A file without a level must not reset that of a running namespace.
-        let level = configured.map_or(self.system.reads, |configured| Some(configured.read_level()));
+        let level = configured.map_or(self.system.reads, |configured| Some(configured.reads));
         group.settings.reads = level.filter(|level| *level != Level::Strong).map(|level| level.to_string());
         group.settings.lead = Some(self.lead(recommendation, configured));
         group.settings.zookeeper_port = tree.and_then(|tree| tree.zookeeper_port);

@@ -48,7 +48,7 @@ pub(crate) fn allows_region(system: &concur::System, namespace: &Namespace, regi
 /// Fails if a namespace contradicts its needs or a constrained one has no candidate, before anything is simulated.
 pub(crate) fn check_feasible(base_space: &SearchSpace<'_>) -> Result<(), ValidationError> {
     for namespace in &base_space.scenario.system.namespaces {
-        let level = namespace.read_level();
+        let level = namespace.reads;
         if let Some(need) = namespace_workload(base_space.scenario, namespace).needs.iter().find(|need| !need.allows(level)) {
             let problem = format!("`{}` reads at `{level}`, which does not meet the need `{}`", namespace.name, need.name());
             let fix = "remove the namespace's `reads`, or change `needs`".into();
@@ -260,10 +260,10 @@ pub(crate) fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Name
 pub(crate) fn namespace_workload(scenario: &Scenario, namespace: &Namespace) -> Workload {
     let own_workload = namespace_scenario(scenario, namespace).and_then(|own_scenario| own_scenario.workload.as_ref());
     let mut workload = own_workload.unwrap_or(&scenario.workload).clone();
-    let level = namespace.read_level();
-    let is_derived = !workload.needs.is_empty() && workload.freshness.is_none();
+    let level = namespace.reads;
+    let is_derived = !workload.needs.is_empty() && workload.level.is_none();
     if (is_derived || workload.read_level() == scenario.workload.read_level()) && level != concur::Level::Strong {
-        workload.freshness = Some(level);
+        workload.level = Some(level);
         workload.needs.retain(|need| own_workload.is_some() || need.allows(level));
     }
     workload

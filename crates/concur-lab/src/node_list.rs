@@ -145,10 +145,10 @@ impl Comparison<'_> {
             if let Some(namespace) = namespace
                 && namespace.kind == NamespaceKind::Store
                 && namespace.machine.is_empty()
-                && namespace.read_level() == Level::Strong
+                && namespace.reads == Level::Strong
                 && level != Level::Strong
             {
-                namespace.freshness = Some(level);
+                namespace.reads = level;
             }
         }
     }

@@ -265,8 +265,6 @@ pub struct Namespace {
     pub lead: Vec<String>,
     /// The default read level.
     pub reads: Level,
-    /// Any of the six read levels. Overrides `reads`.
-    pub freshness: Option<Level>,
     /// The jurisdiction that all voters must be in, or empty.
     pub jurisdiction: String,
     /// Whether messages go to all voters or only to a quorum; if `None`, the system's volume.
@@ -440,7 +438,6 @@ impl Namespace {
             observers: Vec::new(),
             lead: Vec::new(),
             reads: Level::Strong,
-            freshness: None,
             jurisdiction: String::new(),
             volume: None,
             execution: None,
@@ -467,11 +464,6 @@ impl Namespace {
     /// Creates a tree in which all members vote.
     pub fn tree(name: impl Into<String>) -> Self {
         Self { kind: NamespaceKind::Tree, ..Self::new(name) }
-    }
-
-    /// Returns the effective default read level.
-    pub fn read_level(&self) -> Level {
-        self.freshness.unwrap_or(self.reads)
     }
 }
 
@@ -518,7 +510,7 @@ impl System {
             return BTreeMap::new();
         }
         let default_level = self.reads.map(|level| ("default".to_owned(), level));
-        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).chain(default_level).collect_map()
+        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.reads)).chain(default_level).collect_map()
     }
 
     /// Returns the members sorted by name, which is replica ID order. If none are listed, returns generated members without addresses.

@@ -107,7 +107,7 @@ impl SearchSpace<'_> {
     pub(crate) fn strong_and_local_read_ms(&self, candidate: &Candidate) -> [f64; 2] {
         let members = self.member_regions(candidate);
         let mut strong_space = self.clone();
-        strong_space.workload.freshness = Some(Level::Strong);
+        strong_space.workload.level = Some(Level::Strong);
 
         let mean_ms = |latency_ms: &dyn Fn(usize) -> f64| self.clients.iter().map(|&(region, share)| share * latency_ms(region)).sum();
         [mean_ms(&|region| strong_space.read_ms(candidate, region, &[])), mean_ms(&|region| self.nearest_replica(&members, &[], region).0)]

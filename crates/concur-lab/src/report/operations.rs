@@ -110,7 +110,7 @@ impl Comparison<'_> {
 
     /// The gain of the observers that weaker reads would justify, and that this system lacks.
     pub(super) fn observers_note(&self) -> Option<String> {
-        let workload = Workload { reads: 1.0, freshness: Some(Level::Eventual), ..Workload::default() };
+        let workload = Workload { reads: 1.0, level: Some(Level::Eventual), ..Workload::default() };
         let space = SearchSpace { workload, ..self.space.clone() };
         let members = self.space.member_regions(&self.best().ranked.candidate);
         let observers = space.possible_observers(&members);

@@ -90,7 +90,7 @@ impl Comparison<'_> {
 
         let variant = |execution, level| {
             let mut variant = SearchSpace { execution, stated_observers: None, ..space.clone() };
-            variant.workload.freshness = Some(level);
+            variant.workload.level = Some(level);
             variant
         };
         let everywhere = variant(Execution::Everywhere, Level::Eventual);

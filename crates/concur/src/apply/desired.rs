@@ -128,7 +128,7 @@ impl Translator<'_> {
 
     fn namespace(&self, namespace: &Namespace) -> DesiredNamespace {
         let spec = self.system.namespace_group(namespace);
-        let mut group = self.group(&spec, namespace.read_level());
+        let mut group = self.group(&spec, namespace.reads);
 
         if self.runs_default_machine(&spec) {
             // It has no such settings, so the planner refuses those that the file states.

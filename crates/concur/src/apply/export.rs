@@ -4,7 +4,6 @@
 
 use super::desired::{DEFAULT_NAMESPACE, holds_default_namespace, is_default_kind, is_node_list, stated_quorums};
 use super::{Error, Observed};
-use crate::file::schema::set_read_level;
 use crate::system::group_spec::ANY_LEADER;
 use crate::system::node_address::complete_client_address;
 use crate::system::node_settings::MEMBERS_KEY;
@@ -220,7 +219,7 @@ impl<'a> Exporter<'a> {
         if lead != self.system.lead {
             namespace.lead = if lead.is_empty() { vec![ANY_LEADER.into()] } else { lead };
         }
-        set_read_level(&mut namespace.reads, &mut namespace.freshness, read_level(settings).unwrap_or(Level::Strong));
+        namespace.reads = read_level(settings).unwrap_or(Level::Strong);
         namespace.share = settings.share.unwrap_or(1);
         namespace.quota_bytes = self.own_quota(settings).filter(|_| namespace.machine.is_empty());
         namespace.etcd_port = settings.etcd_port();

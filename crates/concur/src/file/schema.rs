@@ -17,7 +17,7 @@ use crate::{
     Execution, Fanout, Keyspace, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, Route, System,
     Transport, Version,
 };
-use concur_core::{Level, Phase};
+use concur_core::Phase;
 use concur_directory::Survival;
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
@@ -163,7 +163,7 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("members", Texts, Namespace.members, "The names of the voters"),
     key!("observers", Texts, Namespace.observers, "The members that hold the namespace without voting"),
     key!("lead", Names, Namespace.lead, "The namespace's preferred leaders"),
-    key!("reads", ReadLevel, Namespace::read_level, set_namespace_read_level, "The default read level"),
+    key!("reads", ReadLevel, Namespace.reads, "The default read level"),
     key!("local_reads", Duration, Namespace.local_reads, "The lease with which every member serves strong reads from its own copy"),
     key!("share", Count, Namespace.share, "The namespace's weight under overload"),
     key!("quota_bytes", Size, Namespace.quota_bytes, "The maximum size of the namespace's store"),
@@ -306,17 +306,4 @@ fn make_quorum_sizes_explicit(system: &mut System) {
     let quorums = system.quorum_system();
     let [prepare, accept, fast] = [Phase::Prepare, Phase::Accept, Phase::Fast].map(|phase| quorums.size(phase));
     system.quorums = Quorums::Counts { prepare, accept, fast };
-}
-
-fn set_namespace_read_level(namespace: &mut Namespace, new_value: Level) {
-    set_read_level(&mut namespace.reads, &mut namespace.freshness, new_value);
-}
-
-/// Stores `Strong` or `Eventual` in `level`, and any other read level in `freshness`.
-pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Level>, new_value: Level) {
-    match new_value {
-        Level::Strong => (*level, *freshness) = (Level::Strong, None),
-        Level::Eventual => (*level, *freshness) = (Level::Eventual, None),
-        other => *freshness = Some(other),
-    }
 }

@@ -76,7 +76,7 @@ impl TomlWriter {
         }
         self.write_entry_unless_default("reads", &workload.reads, &inherited.reads, f64::to_string);
         let has_needs = !workload.needs.is_empty() || !inherited.needs.is_empty();
-        let is_level_derived = !workload.needs.is_empty() && workload.freshness.is_none();
+        let is_level_derived = !workload.needs.is_empty() && workload.level.is_none();
         if !is_level_derived
             && (has_needs || workload.api == Some(crate::Api::ZooKeeper) || workload.read_level() != inherited.read_level())
         {

@@ -142,7 +142,7 @@ impl System {
             execution: namespace.execution.unwrap_or(default.execution),
             quorums: namespace.quorums.unwrap_or(if inherits_quorums { default.quorums } else { Quorums::Majority }),
             share: namespace.share,
-            reads: namespace.read_level(),
+            reads: namespace.reads,
             local_reads: namespace.local_reads,
             open: namespace.open,
             quota_bytes: namespace.quota_bytes,

@@ -215,21 +215,19 @@ pub struct Workload {
     pub rate: Option<f64>,
     /// The fraction of operations that are reads, from 0 to 1.
     pub reads: f64,
-    /// The read level.
-    pub level: Level,
+    /// The read level; if `None`, the cheapest level that meets the `needs`, or `strong` without needs.
+    pub level: Option<Level>,
     /// The fraction of operations on one shared hot key, from 0 to 1. The other operations use the [`keys`](Self::keys).
     pub conflicts: f64,
     /// The size of a value, in bytes.
     pub value_bytes: usize,
-    /// Any of the six read levels. Overrides `level`.
-    pub freshness: Option<Level>,
     /// The fraction of clients that use only the hot key, from 0 to 1.
     pub conflicting_clients: f64,
     /// The clients' API; if `None`, the lab reports on both.
     pub api: Option<Api>,
     /// The features that the clients need.
     pub required_features: Vec<Feature>,
-    /// The application's needs. Their cheapest sufficient read level overrides `level`, but not `freshness`.
+    /// The application's needs. They determine the read level, unless `level` states one.
     pub needs: Vec<Need>,
     /// The number of keys that all clients share. With 0, each client has its own keys, unless there is a `skew`.
     pub keys: usize,
@@ -243,10 +241,9 @@ impl Default for Workload {
             clients: 20,
             rate: None,
             reads: 0.0,
-            level: Level::Strong,
+            level: None,
             conflicts: 0.0,
             value_bytes: 256,
-            freshness: None,
             conflicting_clients: 0.0,
             api: None,
             required_features: Vec::new(),
@@ -260,7 +257,7 @@ impl Default for Workload {
 impl Workload {
     /// Returns the effective read level.
     pub fn read_level(&self) -> Level {
-        self.freshness.unwrap_or_else(|| if self.needs.is_empty() { self.level } else { Need::cheapest_level(&self.needs) })
+        self.level.unwrap_or_else(|| if self.needs.is_empty() { Level::Strong } else { Need::cheapest_level(&self.needs) })
     }
 
     /// Returns the fraction of all operations on the hot key, combining `conflicts` and `conflicting_clients`.
@@ -402,7 +399,7 @@ cut = [\"us-east-1\", \"eu-west-1\"]
         assert_eq!((scenario.system.goals.write_latency, scenario.system.goals.regions_lost), (Some(Duration::from_millis(250)), 1));
         assert_eq!((&scenario.candidates.replicas[..], scenario.candidates.strategies.len()), (&[3, 5][..], 2));
         let Workload { rate, reads, conflicts, level, clients, .. } = scenario.workload;
-        assert_eq!((rate, reads, conflicts, level, clients), (Some(2_000.0), 0.125, 0.02, Level::Eventual, 20));
+        assert_eq!((rate, reads, conflicts, level, clients), (Some(2_000.0), 0.125, 0.02, Some(Level::Eventual), 20));
         assert_eq!(
             scenario.failures,
             [FailureScenario::Lose(vec!["us-east-1".into()]), FailureScenario::Cut("us-east-1".into(), "eu-west-1".into())]

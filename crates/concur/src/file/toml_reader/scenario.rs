@@ -1,7 +1,7 @@
 //! Parses the scenario tables: clients, candidates, workload and failures.
 
 use super::{Section, TomlReader};
-use crate::file::schema::{Kind, QUORUMS_TABLE, set_read_level};
+use crate::file::schema::{Kind, QUORUMS_TABLE};
 use crate::system::need::Need;
 use crate::{
     Api, Design, FailureDomain, FailureScenario, Feature, Finding, NamespaceScenario, Objective, Order, Scenario, System, Workload,
@@ -79,7 +79,7 @@ impl<'t> TomlReader<'t> {
         self.read_number(&mut section, "skew", 10.0, "a Zipf exponent from 0 to 10, such as 0.99", &mut workload.skew);
         workload.api = self.read_keyword(&mut section, "api", &Api::NAMES).or(workload.api);
         if workload.api == Some(Api::ZooKeeper) && section.has_key("api") && !section.has_key("level") && workload.needs.is_empty() {
-            set_read_level(&mut workload.level, &mut workload.freshness, crate::Level::Causal);
+            workload.level = Some(crate::Level::Causal);
         }
         if workload.clients == 0 || workload.clients as f64 > CLIENTS_MAX {
             self.report_invalid_value(section.field_path("clients"), "a number of clients from 1 to 1000000");
@@ -105,7 +105,7 @@ impl<'t> TomlReader<'t> {
             workload.required_features.extend(feature);
             workload.needs.extend(need);
         }
-        workload.freshness = workload.freshness.filter(|_| workload.needs.is_empty());
+        workload.level = workload.level.filter(|_| workload.needs.is_empty());
     }
 
     fn read_workload_level(&mut self, section: &mut Section<'t>, workload: &mut Workload) {
@@ -113,10 +113,9 @@ impl<'t> TomlReader<'t> {
         if !self.read_key(section, "level", Kind::ReadLevel, &mut level) {
             return;
         }
-        set_read_level(&mut workload.level, &mut workload.freshness, level);
-        if !workload.needs.is_empty() {
-            workload.freshness = Some(level);
-        }
+        // A file that states the default equals one that omits it.
+        let is_default = level == crate::Level::Strong && workload.needs.is_empty();
+        workload.level = (!is_default).then_some(level);
 
         if let Some(need) = workload.needs.iter().find(|need| !need.allows(level)) {
             let what = format!("`{level}` reads do not meet the need `{}`", need.name());
