@@ -6,6 +6,7 @@
 mod any;
 mod budget;
 mod reply_budget;
+mod service_requests;
 mod session;
 mod status;
 pub(crate) mod token;
@@ -14,6 +15,7 @@ pub use any::AnyHandle;
 pub use budget::{IN_FLIGHT_BYTES_MAX, InFlightBudget};
 pub use concur_core::ReadOptions;
 pub use reply_budget::ReplyBudget;
+pub use service_requests::ServiceRequests;
 pub use session::Session;
 pub use status::{GroupStatus, MemberStatus};
 pub use token::{ConfirmedTokenResult, TokenRefused, TokenRequest, TokenResult};
@@ -217,17 +219,16 @@ impl<M> std::fmt::Debug for Handle<M> {
     }
 }
 
+/// Like [`Handle::new`], with a budget for commands in flight that other handles may share.
+pub fn channel<M>(requests_max: usize, budget: Arc<InFlightBudget>) -> (Handle<M>, mpsc::Receiver<GroupRequest<M>>) {
+    let (requests, receiver) = mpsc::channel(requests_max);
+    (Handle { requests, budget, client: ClientId::default() }, receiver)
+}
+
 impl<M: StateMachine> Handle<M> {
     /// Returns a handle and its queue, which holds at most `requests_max` requests.
     pub fn new(requests_max: usize) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
-        Self::with_budget(requests_max, Arc::default())
-    }
-
-    /// Like [`new`](Self::new), with a budget for commands in flight that other handles may share.
-    #[doc(hidden)]
-    pub fn with_budget(requests_max: usize, budget: Arc<InFlightBudget>) -> (Self, mpsc::Receiver<GroupRequest<M>>) {
-        let (requests, receiver) = mpsc::channel(requests_max);
-        (Self { requests, budget, client: ClientId::default() }, receiver)
+        channel(requests_max, Arc::default())
     }
 
     /// Returns a handle whose commands count as those of `client`. Under overload, clients that use more than their share are rejected
@@ -253,32 +254,7 @@ impl<M: StateMachine> Handle<M> {
     ///
     /// Fails in the same cases as [`execute`](Self::execute). A missing confirmation is not an error.
     pub async fn execute_confirmed(&self, session: Option<SessionPosition>, body: Bytes, timeout: Duration) -> ConfirmedResult {
-        self.execute_until(session, body, Instant::now() + timeout).await
-    }
-
-    /// Enqueues the command immediately, before the returned future is polled.
-    #[doc(hidden)]
-    pub fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = ConfirmedResult> {
-        self.execute_as(self.client, session, body, deadline)
-    }
-
-    /// Like [`execute_until`](Self::execute_until), for another client than this handle's.
-    #[doc(hidden)]
-    pub fn execute_as(
-        &self,
-        client: ClientId,
-        session: Option<SessionPosition>,
-        body: Bytes,
-        deadline: Instant,
-    ) -> impl Future<Output = ConfirmedResult> {
-        let budget = ReplyBudget::of_current_task();
-        let enqueue_result = self.budget.reserve(body.len()).and_then(|reservation| {
-            Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, client, budget, reply })?))
-        });
-        async {
-            let (_reservation, response) = enqueue_result?;
-            response.await.unwrap_or(Err(Refused::Unknown))
-        }
+        self.execute_as(self.client, session, body, Instant::now() + timeout).await
     }
 
     /// Opens a session.
@@ -291,32 +267,27 @@ impl<M: StateMachine> Handle<M> {
         self.send_request(|reply| GroupRequest::OpenSession { session, deadline, reply }).await?
     }
 
-    /// Runs a query at a [`Level`], or at a more specific [`Consistency`].
+    /// Runs a query at a [`Level`]. A handle has no read token, so a level that needs one, such as `causal`, is served as `strong`.
     ///
     /// # Errors
     ///
     /// Returns [`Refused`] if the queue is full, the node is shutting down, or the read cannot be served at that level before the timeout.
-    pub async fn query(&self, level: impl Into<Consistency>, body: Bytes, timeout: Duration) -> Answer {
+    pub async fn query(&self, level: Level, body: Bytes, timeout: Duration) -> Answer {
         let (consistency, deadline) = (level.into(), Instant::now() + timeout);
         let budget = ReplyBudget::of_current_task();
         self.send_request(|reply| GroupRequest::Query { consistency, body, deadline, budget, reply }).await?
     }
 
-    /// Calls `read_state` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one
-    /// key. A strong read waits for the locks on the keys that `footprint` names, and [`Footprint::Everything`] names none: to read a whole
-    /// store that is in a transaction scope, pass `cross_txn::all_keys()`.
+    /// Calls `read_state` with the state, at a [`Level`]. A level that needs a read token, such as `causal`, is served as `strong`.
+    ///
+    /// In a partial order a strong (linearizable) read covers one key. A strong read waits for the locks on the keys that `footprint`
+    /// names, and [`Footprint::Everything`] names none: to read a whole store that is in a transaction scope, pass `cross_txn::all_keys()`.
     ///
     /// # Errors
     ///
     /// Fails in the same cases as [`query`](Self::query), and with [`Refused::NeedsQuery`] if a partial order cannot serve the read through
     /// a callback. If `read_state` panics, the read fails with [`Refused::Unknown`], and only [`StateLost`] stops the member.
-    pub async fn read_with<T, F>(
-        &self,
-        level: impl Into<Consistency>,
-        footprint: Footprint,
-        timeout: Duration,
-        read_state: F,
-    ) -> Result<(T, Stamp), Refused>
+    pub async fn read_with<T, F>(&self, level: Level, footprint: Footprint, timeout: Duration, read_state: F) -> Result<(T, Stamp), Refused>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
@@ -325,51 +296,8 @@ impl<M: StateMachine> Handle<M> {
             Err(payload) if payload.is::<StateLost>() => resume_unwind(payload),
             result => result.ok(),
         };
-        let (value, stamp) = self.read_until(level.into(), footprint, Instant::now() + timeout, read_state).await?;
+        let (value, stamp) = self.start_read(level.into(), footprint, Instant::now() + timeout, read_state).await?;
         Ok((value.ok_or(Refused::Unknown)?, stamp))
-    }
-
-    #[doc(hidden)]
-    pub async fn read_until<T, F>(
-        &self,
-        consistency: Consistency,
-        footprint: Footprint,
-        deadline: Instant,
-        read_state: F,
-    ) -> Result<(T, Stamp), Refused>
-    where
-        T: Send + 'static,
-        F: FnOnce(&M) -> T + Send + 'static,
-    {
-        self.start_read(consistency, footprint, deadline, read_state).await
-    }
-
-    /// Enqueues the read immediately, so that the returned future holds only the reply channel.
-    #[doc(hidden)]
-    pub fn start_read<T, F>(
-        &self,
-        consistency: Consistency,
-        footprint: Footprint,
-        deadline: Instant,
-        read_state: F,
-    ) -> impl Future<Output = Result<(T, Stamp), Refused>>
-    where
-        T: Send + 'static,
-        F: FnOnce(&M) -> T + Send + 'static,
-    {
-        let make_request = |reply: oneshot::Sender<Result<(T, Stamp), Refused>>| GroupRequest::Read {
-            consistency,
-            footprint,
-            deadline,
-            callback: Box::new(move |state| {
-                // Skip the work if the caller has gone away.
-                if !reply.is_closed() {
-                    let _ = reply.send(state.map(|(machine, stamp)| (read_state(machine), stamp)));
-                }
-            }),
-        };
-        let response = self.enqueue(make_request);
-        async { response?.await.unwrap_or(Err(Refused::Unknown)) }
     }
 
     /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].
@@ -380,11 +308,6 @@ impl<M: StateMachine> Handle<M> {
     /// reported in the outcome.
     pub async fn change(&self, change: Change, timeout: Duration) -> Answer {
         self.change_until(change, Instant::now() + timeout).await
-    }
-
-    #[doc(hidden)]
-    pub async fn change_until(&self, change: Change, deadline: Instant) -> Answer {
-        self.send_request(|reply| GroupRequest::Change { change, epoch: None, deadline, reply }).await?
     }
 
     /// Like [`change`](Self::change), for a change that was computed for one epoch and must fail in any other.
@@ -436,12 +359,6 @@ impl<M: StateMachine> Handle<M> {
         self.snapshot_source_until(Instant::now() + timeout).await
     }
 
-    #[doc(hidden)]
-    pub async fn snapshot_source_until(&self, deadline: Instant) -> Result<SnapshotSource, Refused> {
-        // A diverged or stopped replica drops the request, which has no effect.
-        self.enqueue(|reply| GroupRequest::Snapshot { deadline, reply })?.await.map_err(|_| Refused::Stopping)
-    }
-
     /// Returns the group's status.
     ///
     /// # Errors
@@ -458,12 +375,6 @@ impl<M: StateMachine> Handle<M> {
     /// Fails if a snapshot is in progress, the disk has too little free space, or the node or its engine has stopped.
     pub async fn defragment(&self) -> Result<(), DefragmentError> {
         self.send_request(GroupRequest::Defragment).await.unwrap_or(Err(DefragmentError::Stopped))
-    }
-
-    /// Whether the node has stopped accepting requests.
-    #[doc(hidden)]
-    pub fn is_closed(&self) -> bool {
-        self.requests.is_closed()
     }
 
     async fn send_request<T>(&self, make_request: impl FnOnce(oneshot::Sender<T>) -> GroupRequest<M>) -> Result<T, Refused> {

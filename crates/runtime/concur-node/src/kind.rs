@@ -300,7 +300,7 @@ impl<K: Kind> AnyKind for K {
         local.skip_file = context.skip_file.clone();
         local.replica.recover_skip(context.skip_file.recovered.get(&options.id).copied());
         let requests_max = context.config.pending_commands_max.max(REQUEST_QUEUE_MIN);
-        let (handle, requests) = Handle::with_budget(requests_max, context.budget.clone());
+        let (handle, requests) = crate::handle::channel(requests_max, context.budget.clone());
         let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
         let mut entry = GroupEntry::new(options.id, options.name, handle, service)
             .with_views(local.views.subscribe(), local.sleeps_with_quorum.clone());

@@ -20,7 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::serving_state::ServingState;
 use crate::status::Status;
 use crate::watch::{WatchRequest, WatchStats};
-use concur_node::handle::{ClientId, Consistency, DefragmentError, Handle, Level, Refused, SnapshotSource, TokenRequest, TokenResult};
+use concur_node::handle::{
+    ClientId, Consistency, DefragmentError, Handle, Level, Refused, ServiceRequests, SnapshotSource, TokenRequest, TokenResult,
+};
 
 /// The maximum number of queued watch requests.
 const WATCH_REQUESTS_MAX: usize = 16 << 10;

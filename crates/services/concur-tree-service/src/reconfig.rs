@@ -10,7 +10,7 @@ use crate::ensemble::{Ensemble, has_quorum_address, published_text, with_version
 use crate::handle::TreeHandle;
 use concur_core::{Footprint, ReplicaId, Wire};
 use concur_node::GroupEntry;
-use concur_node::handle::{Consistency, ReconfigureError, Refused};
+use concur_node::handle::{Level, ReconfigureError, Refused};
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
 use concur_tree::{Command, Tree};
 use concur_zookeeper::{ReconfigError, Reconfiguration, ServerSpec};
@@ -89,7 +89,7 @@ impl ReconfigJob {
     }
 
     async fn read_latest<T: Send + 'static>(&self, read: fn(&Tree) -> T) -> Result<T, Refused> {
-        Ok(self.tree.handle().read_with(Consistency::Strong, Footprint::Everything, self.timeout, read).await?.0)
+        Ok(self.tree.handle().read_with(Level::Strong, Footprint::Everything, self.timeout, read).await?.0)
     }
 
     async fn change_primary(&self, primary: &GroupEntry, ensemble: &Ensemble) -> Result<(), String> {

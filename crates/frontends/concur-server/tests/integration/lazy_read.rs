@@ -6,12 +6,11 @@ use concur_kv::Kv;
 use concur_node::handle::{Handle, Level};
 use std::pin::pin;
 use std::task::{Context, Waker};
-use std::time::Instant;
 
 #[tokio::test]
-async fn read_until_enqueues_on_its_first_poll() {
+async fn read_with_enqueues_on_its_first_poll() {
     let (handle, requests) = Handle::<Kv>::new(16);
-    let read = pin!(handle.read_until(Level::Strong.into(), Footprint::Everything, Instant::now() + TIMEOUT, |_| ()));
+    let read = pin!(handle.read_with(Level::Strong, Footprint::Everything, TIMEOUT, |_| ()));
     assert!(requests.is_empty());
     assert!(read.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     assert_eq!(requests.len(), 1);

@@ -74,7 +74,7 @@ impl TestNode {
     pub async fn start_on(listen_address: &str, options: TestOptions) -> Self {
         let listener = TcpListener::bind(listen_address).await.expect("a loopback port is free");
         let address = listener.local_addr().expect("the listener has an address");
-        let (handle, requests) = Handle::with_budget(PENDING_COMMANDS_MAX, Arc::new(options.in_flight_budget));
+        let (handle, requests) = handle::channel(PENDING_COMMANDS_MAX, Arc::new(options.in_flight_budget));
         let (store, serving_state, watch_requests) = StoreHandle::new(handle.clone(), options.auth.token_ttl);
         serving_state.set_leader(IDENTITY.member, 1);
         let groups = Groups::default();
