@@ -26,6 +26,7 @@ const SUGGESTED_GAIN_MIN: Duration = Duration::from_millis(10);
 
 /// The predicted fault tolerance and latencies of a system.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
+#[non_exhaustive]
 pub struct Prediction {
     /// The number of voters.
     pub voters: usize,
@@ -87,6 +88,7 @@ pub struct FailureOutcomes {
 
 /// The predicted write latency from one region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct Latency {
     /// The region of the client and of the member that it connects to.
     pub region: String,

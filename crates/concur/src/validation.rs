@@ -787,6 +787,7 @@ impl System {
 
 /// The result of [`System::validate`] for a valid system.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
+#[non_exhaustive]
 pub struct Report {
     /// Settings that are allowed but probably unintended.
     pub warnings: Vec<Finding>,

@@ -55,6 +55,7 @@ impl Default for CacheOptions {
 
 /// The result of a cache read.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Cached<T> {
     /// The value.
     pub value: T,

@@ -2,6 +2,7 @@
 
 /// The explanation of a [finding](crate::Finding)'s code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Explanation {
     /// The code, such as `C020`.
     pub code: &'static str,

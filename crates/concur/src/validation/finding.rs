@@ -18,6 +18,7 @@ pub enum Severity {
 
 /// A location in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[non_exhaustive]
 pub struct Location {
     /// The line number, starting at 1.
     pub line: usize,
