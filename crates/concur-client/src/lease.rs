@@ -16,6 +16,21 @@ use tokio::task::JoinSet;
 
 /// A lease that is kept alive until it is dropped. Dropping it on a tokio runtime revokes it immediately; otherwise it expires after its
 /// TTL.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+/// # async fn work() {}
+/// let lease = store.lease(std::time::Duration::from_secs(10)).await?;
+/// tokio::select! {
+///     () = work() => {}
+///     () = lease.lost() => eprintln!("the lease's keys may be gone"),
+/// }
+/// lease.revoke().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Lease {
     /// It revokes the lease in any history, which frees a restored lock before its TTL has passed.

@@ -15,30 +15,39 @@
 //! # }
 //! ```
 //!
-//! A request completes within [`Options::timeout`]. An error states whether the command may still be applied ([`ClientError::Unknown`]) or
-//! definitely was not.
+//! # Main types
+//!
+//! Read these in order; each has an example.
+//!
+//! 1. [`Options`] names the endpoints, the namespace, the login and the timeout. A [`Profile`] reads them from a file.
+//! 2. [`Store`] puts, gets, deletes and watches the keys of one namespace.
+//! 3. [`ClientError`] says why a call failed, and whether a write may still be applied.
+//! 4. [`Lease`] ties keys to the life of this process.
+//! 5. [`Lock`] excludes other processes, and has a [`FencingToken`] for the resource that it protects. [`Store::lead`] runs a function
+//!    whenever the program leads.
+//! 6. [`Transaction`] reads and writes several namespaces atomically.
+//! 7. [`Keyspace`] spreads keys over many namespaces.
+//! 8. [`Cache`] serves the reads of a prefix from local memory.
+//!
+//! # Other clients
+//!
+//! | for | use |
+//! | --- | --- |
+//! | service discovery, group membership, documents and barriers | [`recipes`] |
+//! | your own state machine | [`typed::TypedClient`], or [`Client`] for commands in bytes |
+//! | a tree that ZooKeeper's clients share | [`tree::Tree`] |
+//! | a member that runs in this process | [`MemberClients`] |
+//! | regions, nodes and namespaces | [`directory::Directory`] |
+//! | membership changes, backups, erasure and status | `admin::Admin`, with the Cargo feature `admin` |
+//!
+//! # Connections
+//!
+//! A request completes within [`Options::timeout`]. If the cluster has a [`directory`], the endpoints may be any of its nodes. The client
+//! asks them for the namespace's members, and follows the namespace when it moves.
 //!
 //! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`. With a [`Login`], it obtains and
-//! renews its auth token by itself. A [`Profile`] reads the endpoints, the TLS settings and the login from a file.
-//!
-//! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
-//! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
-//! [`Store::lead`] runs a function whenever the program leads.
-//!
-//! A [`Transaction`] reads and writes several namespaces atomically. A [`Keyspace`] spreads keys over many namespaces.
-//!
-//! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
-//!
-//! Each read specifies its [`Level`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
-//! exports it for another client. [`Store::cache`] serves reads of a prefix
-//! from local memory.
-//!
-//! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
-//! the namespace when it moves.
-//!
-//! [`typed`] has the client of an application's own state machine. [`Options::in_process`] connects any client to an embedded member.
-//!
-//! The feature `admin` adds the module `admin` for operators: membership changes, backups, erasure, status and measurements.
+//! renews its auth token by itself. It also tracks the read token that some [levels](Level) need, and [`Client::token`] exports that
+//! token for another client.
 
 mod access;
 #[cfg(feature = "admin")]

@@ -156,6 +156,19 @@ pub enum LockState {
 }
 
 /// A lock that is held until it is dropped, its lease is lost, one of its keys is deleted, or its namespace is restored or recovered.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
+/// # async fn write_report(_: concur_client::FencingToken) {}
+/// let lock = store.lock("locks/report", std::time::Duration::from_secs(10)).await?;
+/// // The resource must reject a token that is smaller than the largest it has received.
+/// write_report(lock.token()).await;
+/// lock.release().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Lock {
     contender: Contender,
@@ -282,24 +295,11 @@ impl Drop for Cleanup {
 }
 
 impl Store {
-    /// Waits until the lock `key` is free, and acquires it. If this client dies, others can acquire it after `ttl`.
+    /// Waits until the lock `key` is free, and acquires it. If this client dies, others can acquire it after `ttl`. [`Lock`] has an example.
     ///
     /// # Errors
     ///
     /// Any error of [`Store::lease`], [`Store::txn`] or [`Store::get`].
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
-    /// # async fn write_report(_: concur_client::FencingToken) {}
-    /// let lock = store.lock("locks/report", std::time::Duration::from_secs(10)).await?;
-    /// // The resource must reject a token that is smaller than the largest it has received.
-    /// write_report(lock.token()).await;
-    /// lock.release().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
         self.acquire(key, LockOptions::new(ttl)).await.map_err(LockError::into_client_error)
     }

@@ -5,6 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
+///
+/// # Examples
+///
+/// ```
+/// use concur_client::Options;
+/// use std::time::Duration;
+///
+/// let options = Options { namespace: "orders".into(), timeout: Duration::from_secs(2), ..Options::new(["127.0.0.1:2379"]) };
+/// assert_eq!(options.endpoints, ["127.0.0.1:2379"]);
+/// ```
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The members, each as `host:port`, or `https://host:port` for TLS. The client uses the first that responds. In a cluster with a

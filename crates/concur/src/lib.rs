@@ -14,26 +14,23 @@
 //! }
 //! ```
 //!
-//! # Where to start
+//! # Main types
 //!
-//! Most programs need only these items. Each has an example.
+//! Most programs need only these. Read them in this order; each has an example.
 //!
-//! | to | use |
-//! | --- | --- |
-//! | describe a system | [`System`], from [`System::in_regions`] or [`System::from_toml`] |
-//! | add stores and trees with their own protocols | [`Namespace`] |
-//! | find mistakes | [`System::validate`] |
-//! | predict the latency of each protocol | [`System::compare`] |
-//! | run all members in this process | [`System::concur`], which returns a [`Cluster`] |
-//! | put, get, delete and watch | [`Store`], from [`Cluster::store_at`] |
-//! | change the protocol | [`Cluster::switch`] |
-//! | change namespaces, voters, quorums and settings | [`Cluster::apply`] |
-//! | review such a change without a cluster | [`apply::plan`] |
-//! | replicate your own state machine | [`typed::Machine`] |
-//! | start it, or one member for each process | [`Builder`] |
-//! | follow a member's leader and role | [`RunningMember`] |
+//! 1. [`System`] describes the members and their protocol. It [finds its own mistakes](System::validate),
+//!    [predicts the latency of each protocol](System::compare), and [runs](System::concur).
+//! 2. [`Namespace`] adds a store, a tree or a state machine with its own protocol.
+//! 3. [`Cluster`] is a system whose members all run in this process. It can [switch its protocol](Cluster::switch), or
+//!    [become another system](Cluster::apply), while it serves.
+//! 4. [`Store`] puts, gets, deletes and watches keys through one member.
+//! 5. [`RunningMember`] is one member. It reports its leader and its role.
+//! 6. [`typed::Machine`] is the trait of your own replicated state machine.
+//! 7. [`Builder`] starts members with such a machine, or one member in each process.
 //!
 //! The other items are the fields of these, their errors, and lower levels such as the byte-level [`StateMachine`] and its [`Handle`].
+//! [`apply::plan`] reviews a change without a cluster.
+//!
 //! An error that `main` returns prints as text. A mistake in a system has a code, which [`explain()`] describes.
 //!
 //! # Other crates and features
