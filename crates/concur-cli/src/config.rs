@@ -46,7 +46,9 @@ fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> Strin
             prediction_text(prediction, "the system", &mut text);
             for (name, namespace_prediction) in &prediction.namespaces {
                 let _ = writeln!(text, "\nnamespace `{name}`:");
-                prediction_text(&Prediction { source: None, ..namespace_prediction.clone() }, "the namespace", &mut text);
+                let mut without_source = namespace_prediction.clone();
+                without_source.source = None;
+                prediction_text(&without_source, "the namespace", &mut text);
             }
             for note in &prediction.notes {
                 let _ = writeln!(text, "note: {note}");

@@ -9,6 +9,20 @@ use concur_kv::{KvError, Oversized, Revision};
 use std::fmt::Display;
 
 /// The reason why a request failed, and whether it had any effect.
+///
+/// # Examples
+///
+/// ```
+/// # use concur_kv_api::{ClientError, KeyValueStore};
+/// async fn store_order(store: &impl KeyValueStore) -> Result<(), ClientError> {
+///     match store.put("order/1", "book").await {
+///         Ok(_) => println!("stored"),
+///         Err(error) if error.is_transient() => println!("a later attempt may succeed: {error}"),
+///         Err(error) => return Err(error),
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {

@@ -88,7 +88,7 @@ pub(super) fn compare(params: CompareParams) -> ApiResult {
     let mut rows = Vec::new();
     for (strategy, prediction) in &comparison.predictions {
         let name = strategy.0.traits.name;
-        for Latency { member, region, usual, collided } in &prediction.latencies {
+        for Latency { member, region, usual, collided, .. } in &prediction.latencies {
             rows.push(json!([name, prediction.leader, member, region, milliseconds(*usual), milliseconds(*collided)]));
         }
     }
