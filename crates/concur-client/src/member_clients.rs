@@ -2,7 +2,7 @@
 
 use crate::typed::{Machine, TypedClient};
 use crate::{ClientError, Options, Store};
-use concur_tls::InProcessEndpoint;
+use concur_tls::{EndpointInternals, InProcessEndpoint};
 
 /// The clients of a `concur::RunningMember`. They begin at that member, and follow their namespace when it moves to other nodes. They must
 /// be opened on a tokio runtime.

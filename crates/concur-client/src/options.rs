@@ -1,6 +1,6 @@
 //! The options of a client.
 
-use concur_tls::{Dialer, InProcessEndpoint, LocalMember};
+use concur_tls::{Dialer, DialerInternals, EndpointInternals, InProcessEndpoint, LocalMember};
 use std::sync::Arc;
 use std::time::Duration;
 

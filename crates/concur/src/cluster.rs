@@ -18,7 +18,7 @@ use concur_node::start::StopSignal;
 use concur_node::{DirectoryHandle, GroupEntry, GroupView, InProcessTransport, NodeError};
 use concur_server::{NodeHandles, Owner};
 #[cfg(feature = "serve")]
-use concur_tls::InProcessEndpoint;
+use concur_tls::{EndpointInternals, InProcessEndpoint};
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 #[cfg(feature = "serve")]

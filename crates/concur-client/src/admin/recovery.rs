@@ -12,8 +12,8 @@ use super::placement::reconfiguration::{Reconfiguration, ReconfigureOptions};
 use crate::admin::recovery::survey::Observation;
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{
-    ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RestoreGap, RestoreGapKind, Survival,
-    UnknownErasures,
+    ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RequestInternals, RestoreGap, RestoreGapKind,
+    Survival, UnknownErasures,
 };
 use concur_proto::concur::txn::v1::Part as PreparedPart;
 use concur_proto::concur::txn::v1::part::State as PartState;

@@ -20,7 +20,7 @@ use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::connection::scope::Scope;
 use crate::directory::{AuditEvent, ClusterView, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use concur_backup::{Backup, MergedBackup, SavedBackup, UnconfirmedRevival};
-use concur_directory::{History, PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
+use concur_directory::{History, PlacementGap, RequestInternals, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, RestoreTarget, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};

@@ -11,6 +11,8 @@ use concur_node::PeerTransport;
 use concur_node::metadata_files::stored_members;
 use concur_node::{InProcessTransport, NodeError};
 use concur_server::NodeListeners;
+#[cfg(feature = "serve")]
+use concur_tls::DialerInternals;
 use std::path::PathBuf;
 
 /// What a [`Builder`](crate::Builder) has decided about the members' data.

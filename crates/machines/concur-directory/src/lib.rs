@@ -108,7 +108,7 @@ pub use request::environment::Environment;
 pub use request::goal::{Goal, Progress};
 pub use request::local_reads::local_reads_wait;
 pub use request::namespace_change::{NamespaceChange, replaced_error};
-pub use request::{DirectoryRequest, NewNamespace, NewNode};
+pub use request::{DirectoryRequest, NewNamespace, NewNode, RequestInternals};
 pub use restore::backup_records::record::BackupRecord;
 pub use restore::backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, UNLISTED_BACKUPS_ID, format_backup_id, parse_backup_id};
 pub use restore::gap::{RestoreGap, RestoreGapChange, RestoreGapKind};

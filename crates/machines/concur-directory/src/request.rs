@@ -221,24 +221,6 @@ impl DirectoryRequest {
         Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::Accept(name)))
     }
 
-    /// Replaces the gaps of restored namespaces.
-    #[doc(hidden)]
-    pub fn record_restore_gaps(restored: Vec<String>, gaps: Vec<crate::RestoreGap>) -> Self {
-        Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::Record(restored, gaps)))
-    }
-
-    /// Closes reopened receipts in a namespace, because the user states that their keys are absent.
-    #[doc(hidden)]
-    pub fn declare_keys_absent(namespace: impl Into<String>, receipts: Vec<u64>) -> Self {
-        Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::DeclareAbsent(namespace.into(), receipts)))
-    }
-
-    /// Records in the audit log what this client has done with backups.
-    #[doc(hidden)]
-    pub fn record_about_backups(record: crate::BackupRecord) -> Self {
-        Self::new(AdminRequest::RecordAboutBackups(record))
-    }
-
     /// Bootstraps the directory, if the cluster has none. This starts the audit log.
     pub fn bootstrap() -> Self {
         Self::new(AdminRequest::Bootstrap)
@@ -269,30 +251,60 @@ impl DirectoryRequest {
         Self { approval: Approval::Consents(consents.to_vec()), ..self }
     }
 
+    fn new(request: AdminRequest) -> Self {
+        Self { request, is_dry_run: false, intent_id: None, approval: Approval::Consents(Vec::new()) }
+    }
+}
+
+/// The requests that only Concur's own operations make, and the parts of a request. The public crates export [`DirectoryRequest`] without
+/// these.
+pub trait RequestInternals {
+    /// Replaces the gaps of restored namespaces.
+    fn record_restore_gaps(restored: Vec<String>, gaps: Vec<crate::RestoreGap>) -> Self;
+
+    /// Closes reopened receipts in a namespace, because the user states that their keys are absent.
+    fn declare_keys_absent(namespace: impl Into<String>, receipts: Vec<u64>) -> Self;
+
+    /// Records in the audit log what this client has done with backups.
+    fn record_about_backups(record: crate::BackupRecord) -> Self;
+
     /// Marks it as a part of a recovery or a restore, or of a plan whose consents have been checked.
-    #[doc(hidden)]
-    pub fn reviewed(self) -> Self {
+    fn reviewed(self) -> Self;
+
+    /// The risks that it may have.
+    fn approval(&self) -> &Approval;
+
+    /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
+    fn into_parts(self, random_id: u64) -> (AdminRequest, bool);
+}
+
+impl RequestInternals for DirectoryRequest {
+    fn record_restore_gaps(restored: Vec<String>, gaps: Vec<crate::RestoreGap>) -> Self {
+        Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::Record(restored, gaps)))
+    }
+
+    fn declare_keys_absent(namespace: impl Into<String>, receipts: Vec<u64>) -> Self {
+        Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::DeclareAbsent(namespace.into(), receipts)))
+    }
+
+    fn record_about_backups(record: crate::BackupRecord) -> Self {
+        Self::new(AdminRequest::RecordAboutBackups(record))
+    }
+
+    fn reviewed(self) -> Self {
         Self { approval: Approval::Reviewed, ..self }
     }
 
-    /// The risks that it may have.
-    #[doc(hidden)]
-    pub fn approval(&self) -> &Approval {
+    fn approval(&self) -> &Approval {
         &self.approval
     }
 
-    /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
-    #[doc(hidden)]
-    pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
+    fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
         match &mut self.request {
             AdminRequest::CreateNamespace { id, .. } | AdminRequest::RecoverNamespace { id, .. } => *id = GroupId(random_id),
             AdminRequest::ChangeKeyspace { seed, .. } => *seed = random_id,
             _ => {}
         }
         (self.request.with_condition(self.intent_id), self.is_dry_run)
-    }
-
-    fn new(request: AdminRequest) -> Self {
-        Self { request, is_dry_run: false, intent_id: None, approval: Approval::Consents(Vec::new()) }
     }
 }

@@ -35,7 +35,6 @@ impl Default for HttpRules {
 
 impl HttpRules {
     /// The reason for refusing a request that may come from a web page without permission.
-    #[doc(hidden)]
     pub fn web_page_refusal<B>(&self, request: &Request<B>) -> Option<&'static str> {
         if request.headers().contains_key(ORIGIN) {
             return self.allowed_origin(request).is_none().then_some("a web page may use this node only if --cors names its origin");
@@ -53,7 +52,6 @@ impl HttpRules {
     }
 
     /// The immediate response to a rejected request or a CORS preflight.
-    #[doc(hidden)]
     pub fn early_response<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let is_encrypted = request.extensions().get::<Encrypted>().is_some();
         if !self.hosts.is_empty() && !is_encrypted {
@@ -75,7 +73,6 @@ impl HttpRules {
     }
 
     /// The value of `Access-Control-Allow-Origin`, if the request's origin is allowed.
-    #[doc(hidden)]
     pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
         if self.cors.iter().any(|origin| origin == ANY) {
             return Some(HeaderValue::from_static(ANY));
@@ -85,7 +82,6 @@ impl HttpRules {
     }
 
     /// Adds the headers that let `origin` read the response.
-    #[doc(hidden)]
     pub fn add_cors_headers(mut response: Response<Body>, origin: HeaderValue) -> Response<Body> {
         let headers = response.headers_mut();
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));

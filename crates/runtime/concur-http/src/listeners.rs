@@ -10,6 +10,7 @@ use crate::listener::{Listener, SocketFile};
 use crate::message::ResponseFuture;
 use crate::metered_stream::TrafficCounters;
 use crate::server::{Dispatch, Socket, serve_with};
+use concur_tls::EndpointInternals;
 use concur_tls::{InProcessEndpoint, ServerTls, TlsError, host_port, is_tls, unix_path};
 use http::{Request, Response};
 use hyper::body::Incoming;

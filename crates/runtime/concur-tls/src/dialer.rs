@@ -52,19 +52,6 @@ impl Dialer {
         Self { in_process: Some(endpoint), ..self }
     }
 
-    /// Makes [`dial`](Self::dial) replace each of these former addresses with the present one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_moved_addresses(self, present_by_former: BTreeMap<String, String>) -> Self {
-        Self { moved_addresses: Some(Arc::new(present_by_former)), ..self }
-    }
-
-    /// The endpoint of [`with_in_process`](Self::with_in_process).
-    #[doc(hidden)]
-    pub fn in_process_endpoint(&self) -> Option<&InProcessEndpoint> {
-        self.in_process.as_ref()
-    }
-
     /// The validity of the certificate that it presents or of its issuer, whichever ends first. May block on file I/O.
     pub fn validity(&self) -> Option<Validity> {
         let settings = self.settings.as_ref()?;
@@ -193,5 +180,25 @@ impl DialerSettings {
         // rustls does not verify the server of a resumed session. etcd's dialers do not resume either.
         configuration.resumption = Resumption::disabled();
         configuration
+    }
+}
+
+/// The settings of a [`Dialer`] for members in this process, which the public crates do not export.
+pub trait DialerInternals {
+    /// Makes [`dial`](Dialer::dial) replace each of these former addresses with the present one.
+    #[must_use]
+    fn with_moved_addresses(self, present_by_former: BTreeMap<String, String>) -> Self;
+
+    /// The endpoint of [`Dialer::with_in_process`].
+    fn in_process_endpoint(&self) -> Option<&InProcessEndpoint>;
+}
+
+impl DialerInternals for Dialer {
+    fn with_moved_addresses(self, present_by_former: BTreeMap<String, String>) -> Self {
+        Self { moved_addresses: Some(Arc::new(present_by_former)), ..self }
+    }
+
+    fn in_process_endpoint(&self) -> Option<&InProcessEndpoint> {
+        self.in_process.as_ref()
     }
 }

@@ -19,7 +19,6 @@ pub struct InProcessEndpoint {
 }
 
 /// The member behind an [`InProcessEndpoint`]. It decides whether, and how, its own clients may reach other nodes.
-#[doc(hidden)]
 pub trait LocalMember: std::fmt::Debug + Send + Sync {
     /// Its name in the cluster.
     fn name(&self) -> &str;
@@ -38,33 +37,6 @@ impl InProcessEndpoint {
     /// The address that stands for the endpoint in options and error messages. No host has this name.
     pub const ADDRESS: &str = crate::IN_PROCESS_ADDRESS;
 
-    /// Creates an endpoint, and the queue of its connections' non-blocking server sockets.
-    #[doc(hidden)]
-    pub fn with_queue() -> (Self, mpsc::Receiver<std::net::TcpStream>) {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
-        (Self { queue: Arc::new(Mutex::new(sender)), member: Arc::default() }, receiver)
-    }
-
-    /// Replaces the queue, so that the clients of a restarted member can reconnect.
-    #[doc(hidden)]
-    pub fn listen(&self) -> mpsc::Receiver<std::net::TcpStream> {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
-        *self.queue.lock().unwrap_or_else(PoisonError::into_inner) = sender;
-        receiver
-    }
-
-    /// Records the member that has started to serve this endpoint.
-    #[doc(hidden)]
-    pub fn set_member(&self, member: Arc<dyn LocalMember>) {
-        *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Some(member);
-    }
-
-    /// The member that has served this endpoint last.
-    #[doc(hidden)]
-    pub fn member(&self) -> Option<Arc<dyn LocalMember>> {
-        self.member.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         // A connected Unix socket uses the same system calls as a TCP socket.
         let wrap = |socket: UnixStream| socket.set_nonblocking(true).map(|()| std::net::TcpStream::from(OwnedFd::from(socket)));
@@ -72,5 +44,41 @@ impl InProcessEndpoint {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner).clone();
         queue.send(wrap(server)?).await.map_err(|_| io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped"))?;
         TcpStream::from_std(wrap(client)?)
+    }
+}
+
+/// The member's side of an [`InProcessEndpoint`], which the public crates do not export.
+pub trait EndpointInternals: Sized {
+    /// Creates an endpoint, and the queue of its connections' non-blocking server sockets.
+    fn with_queue() -> (Self, mpsc::Receiver<std::net::TcpStream>);
+
+    /// Replaces the queue, so that the clients of a restarted member can reconnect.
+    fn listen(&self) -> mpsc::Receiver<std::net::TcpStream>;
+
+    /// Records the member that has started to serve this endpoint.
+    fn set_member(&self, member: Arc<dyn LocalMember>);
+
+    /// The member that has served this endpoint last.
+    fn member(&self) -> Option<Arc<dyn LocalMember>>;
+}
+
+impl EndpointInternals for InProcessEndpoint {
+    fn with_queue() -> (Self, mpsc::Receiver<std::net::TcpStream>) {
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        (Self { queue: Arc::new(Mutex::new(sender)), member: Arc::default() }, receiver)
+    }
+
+    fn listen(&self) -> mpsc::Receiver<std::net::TcpStream> {
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        *self.queue.lock().unwrap_or_else(PoisonError::into_inner) = sender;
+        receiver
+    }
+
+    fn set_member(&self, member: Arc<dyn LocalMember>) {
+        *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Some(member);
+    }
+
+    fn member(&self) -> Option<Arc<dyn LocalMember>> {
+        self.member.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -81,12 +81,12 @@ pub use crypto::{crypto_provider, generate_key};
 #[cfg(feature = "connections")]
 pub use diagnosis::{diagnose, speaks_tls};
 #[cfg(feature = "connections")]
-pub use dialer::{Connector, Dialer};
+pub use dialer::{Connector, Dialer, DialerInternals};
 pub use error::TlsError;
 #[cfg(feature = "connections")]
 pub use expiry::Validity;
 #[cfg(feature = "connections")]
-pub use in_process::{InProcessEndpoint, LocalMember};
+pub use in_process::{EndpointInternals, InProcessEndpoint, LocalMember};
 #[cfg(feature = "connections")]
 pub use inspection::{
     CertificateSummary, LISTED_CAS_MAX, LoadedCertificates, certificate_hosts, certificates, is_host, is_valid_for_host,

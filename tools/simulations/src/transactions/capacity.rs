@@ -6,7 +6,7 @@ use crate::script::Script;
 use bytes::Bytes;
 use concur_core::internal::CollectMap;
 use concur_core::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
-use concur_directory::{Directory, DirectoryError, DirectoryRequest, Environment, KeyspaceChange, NODES_MAX, NewRoute};
+use concur_directory::{Directory, DirectoryError, DirectoryRequest, Environment, KeyspaceChange, NODES_MAX, NewRoute, RequestInternals};
 use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions,
     SNAPSHOT_LEVEL, Step, TxnId, TxnOutcome,

@@ -8,7 +8,7 @@ use crate::error::texts::Cause;
 use concur::offline::BackupSeries;
 use concur_backup::{Manifest, RemovableBackup};
 use concur_core::GroupId;
-use concur_directory::{BackupRecord, History, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, format_backup_id};
+use concur_directory::{BackupRecord, History, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, RequestInternals, format_backup_id};
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -9,7 +9,7 @@ use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, History, Origin};
 use crate::error::texts::Cause;
 use bytes::Bytes;
-use concur_directory::{History, Origin, keyspace_of_shard};
+use concur_directory::{History, Origin, RequestInternals, keyspace_of_shard};
 use concur_kv::keyspace::KeyspaceMap;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};

@@ -24,7 +24,7 @@ use crate::directory::{ClusterView, DirectoryRequest, RegionRule};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
 use bytes::Bytes;
-use concur_directory::{BackupRecord, RECEIPT_LEVEL, RouteView};
+use concur_directory::{BackupRecord, RECEIPT_LEVEL, RequestInternals, RouteView};
 use concur_kv::cross_txn::FenceState;
 use mirror::{Mirror, Pass};
 use remaining_routes::describe_remaining_route;

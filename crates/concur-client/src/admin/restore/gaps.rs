@@ -5,7 +5,7 @@ use super::report::RestoreReport;
 use crate::admin::handle::Admin;
 use crate::directory::DirectoryRequest;
 use concur_core::GroupId;
-use concur_directory::{BackupRecord, RECEIPT_LEVEL, RestoreGap, RestoreGapKind, UndoneErasures};
+use concur_directory::{BackupRecord, RECEIPT_LEVEL, RequestInternals, RestoreGap, RestoreGapKind, UndoneErasures};
 
 /// The maximum number of receipts in one request, each of which takes up to 21 bytes.
 const REQUEST_RECEIPTS_MAX: usize = 16_384;

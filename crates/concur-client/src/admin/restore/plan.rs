@@ -6,7 +6,7 @@ use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, Namespa
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
-use concur_directory::{History, PlacementPlanner, RestorePolicy, drop_unknown_leaders};
+use concur_directory::{History, PlacementPlanner, RequestInternals, RestorePolicy, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;
 use std::sync::OnceLock;
 

@@ -7,7 +7,7 @@ use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::missing_shards;
 use crate::directory::{ClusterView, DirectoryRequest, KeyspaceChange, NewRoute};
 use concur_backup::{MergedBackup, SavedBackup};
-use concur_directory::{Progress, keyspace_of_shard};
+use concur_directory::{Progress, RequestInternals, keyspace_of_shard};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

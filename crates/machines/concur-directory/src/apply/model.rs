@@ -9,7 +9,7 @@ use crate::keyspace::route::ShardName;
 use crate::state::Listing;
 use crate::{
     Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, FailureDomains, GroupReport, Holder,
-    Namespace, NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, Route, Survival, next_change, plan_step,
+    Namespace, NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, RequestInternals, Route, Survival, next_change, plan_step,
 };
 use concur_core::internal::{CollectMap, fnv1a};
 use concur_core::{GroupId, ReplicaId};

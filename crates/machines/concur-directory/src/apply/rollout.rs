@@ -10,7 +10,7 @@ use super::planner::plan_with_repairs;
 use super::{
     Action, ChangePlan, ClusterSpec, Consent, Difference, FindStrategy, Observation, PlanError, PlannedChange, Risk, Step, Subject,
 };
-use crate::{ClusterView, DirectoryRequest, QuorumChoice};
+use crate::{ClusterView, DirectoryRequest, QuorumChoice, RequestInternals};
 use concur_peers::APPLY_LEVEL;
 use std::collections::BTreeSet;
 

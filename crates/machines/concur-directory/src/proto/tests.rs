@@ -1,7 +1,7 @@
 //! Round trips of the conversions.
 
 use super::*;
-use crate::{AdminRequest, AuditEntry, ClusterView, DirectoryRequest, NamespaceUpdate, NewNamespace, Placement};
+use crate::{AdminRequest, AuditEntry, ClusterView, DirectoryRequest, NamespaceUpdate, NewNamespace, Placement, RequestInternals};
 use concur_core::{Epoch, ReplicaId};
 use concur_peers::{Configuration, Role};
 

@@ -1,7 +1,7 @@
 //! [`RecoveryPlan`] is what an operator reads and confirms.
 
 use super::survey::QuorumState;
-use crate::{ClusterView, DirectoryRequest, NamespaceUpdate, NamespaceView, Placement};
+use crate::{ClusterView, DirectoryRequest, NamespaceUpdate, NamespaceView, Placement, RequestInternals};
 use concur_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

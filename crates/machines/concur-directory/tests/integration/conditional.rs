@@ -2,7 +2,7 @@
 
 use crate::model::{Model, names};
 use concur_core::{ApplyContext, StateMachine, Wire};
-use concur_directory::{AdminRequest, Command, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice};
+use concur_directory::{AdminRequest, Command, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice, RequestInternals};
 use concur_peers::Change;
 
 fn pin(name: &str, members: &[&str]) -> DirectoryRequest {

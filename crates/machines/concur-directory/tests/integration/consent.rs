@@ -4,7 +4,7 @@ use crate::model::{Model, names};
 use concur_directory::apply::{Approval, Observation, reconfiguration_risk, request_risks};
 use concur_directory::{
     DirectoryError, DirectoryRequest, KeyspaceChange, NamespaceUpdate, NewNamespace, NewRoute, Placement, QuorumChoice, RegionRule,
-    Survival,
+    RequestInternals, Survival,
 };
 use concur_peers::{Change, Newcomer};
 use std::collections::BTreeSet;

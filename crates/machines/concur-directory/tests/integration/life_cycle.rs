@@ -4,7 +4,7 @@ use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
     Agent, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
-    NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, RunningGroup, Survival, hosting_action, next_change,
+    NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, RequestInternals, RunningGroup, Survival, hosting_action, next_change,
 };
 use concur_peers::{Change, Configuration, Newcomer};
 use std::time::Duration;

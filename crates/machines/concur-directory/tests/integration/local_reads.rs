@@ -4,7 +4,7 @@ use crate::model::Model;
 use concur_core::{GroupId, Wire};
 use concur_directory::{
     AdminReply, Command, DirectoryError, DirectoryRequest, KeyspaceChange, NamespaceSettings, NamespaceUpdate, NewNamespace, NewRoute,
-    next_change,
+    RequestInternals, next_change,
 };
 use concur_peers::Change;
 

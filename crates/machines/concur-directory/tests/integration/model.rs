@@ -3,8 +3,8 @@
 use concur_core::{GroupId, Time};
 use concur_directory::{
     AdminReply, AdminRequest, Agent, Availability, ClusterView, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest,
-    Environment, GroupReport, Holder, HostingState, Job, LocalNode, Namespace, NewNamespace, NewNode, Operation, PlannedMove, RunningGroup,
-    next_change, next_directory_change, plan_step,
+    Environment, GroupReport, Holder, HostingState, Job, LocalNode, Namespace, NewNamespace, NewNode, Operation, PlannedMove,
+    RequestInternals, RunningGroup, next_change, next_directory_change, plan_step,
 };
 use concur_peers::{Change, Configuration, Member, Newcomer, Role};
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@ use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{GroupId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, Directory, DirectoryError, DirectoryRequest, Goal, HostingState, LocalNode, NamespaceUpdate, NewNamespace, NewNode,
-    NodeState, Placement, Progress, RegionRule, Survival,
+    NodeState, Placement, Progress, RegionRule, RequestInternals, Survival,
 };
 use concur_peers::Change;
 use std::time::Duration;

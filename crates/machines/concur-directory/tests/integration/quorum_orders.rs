@@ -2,7 +2,7 @@
 
 use crate::model::{Model, names};
 use concur_core::{ApplyContext, GroupId, StateMachine};
-use concur_directory::{Command, Directory, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice};
+use concur_directory::{Command, Directory, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice, RequestInternals};
 use concur_peers::Change;
 
 /// Four voters survive one failure under these quorums, and three survive none.

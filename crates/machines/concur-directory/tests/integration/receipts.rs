@@ -5,7 +5,7 @@ use crate::succession::complete;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
     AdminReply, AuditEntry, AuditEvent, BACKUP_ID_MIN, BackupRecord, Command, CopyKind, CopyPosition, Directory, DirectoryError,
-    DirectoryRequest, History, Origin, SavedState,
+    DirectoryRequest, History, Origin, RequestInternals, SavedState,
 };
 
 const RECEIPT: u64 = 0xe1;

@@ -4,7 +4,7 @@ use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, CopyPosition, Directory, DirectoryRequest, History, Holder, HostingState, Job, JobId, LocalNode, Operation, RegionRule,
-    Seed, SuccessionStep,
+    RequestInternals, Seed, SuccessionStep,
 };
 use std::time::Duration;
 

@@ -35,7 +35,6 @@ impl fmt::Debug for RootPassword {
 }
 
 /// Reads a password: the first line, without its byte-order mark. CR and LF both end it, and spaces belong to it.
-#[doc(hidden)]
 pub fn read_password_line(input: impl BufRead) -> io::Result<String> {
     let mut text = String::new();
     input.take(LINE_BYTES_MAX).read_line(&mut text)?;

@@ -39,7 +39,6 @@ pub fn write_tree_snapshot(tree: Tree, namespace: &str, path: &Path) -> Result<(
 /// # Errors
 ///
 /// Fails if the file cannot be read, is corrupt, or holds another kind of namespace.
-#[doc(hidden)]
 pub fn read_tree_snapshot(path: &Path) -> Result<Tree, OfflineError> {
     let read = || -> Result<Tree, SnapshotError> {
         let to_error = |_| SnapshotError::Damaged { chunk: 0, what: "its entries do not form a tree" };

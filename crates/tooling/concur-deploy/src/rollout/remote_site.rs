@@ -12,6 +12,7 @@ use crate::{Bundle, BundleKind, Deployment, Error, ErrorKind, InstallReport, fil
 use concur::apply::{self, Plan};
 use concur_client::admin::{self, Admin, ApplyOptions, Notice};
 use concur_client::directory::{DirectoryRequest, NodeState, NodeView};
+use concur_directory::RequestInternals;
 use concur_proto::concur::admin::v1::Certificate;
 use futures_util::{StreamExt, stream};
 use std::cell::RefCell;

@@ -12,7 +12,8 @@ use concur_core::GroupId;
 use concur_directory::finding::Cause;
 use concur_directory::recovery::{NamespaceAction, RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{
-    AdminRequest, Command, DirectoryRequest, Lifecycle, NodeState, Placement, RestoreRequest, Survival, plan_directory_recovery,
+    AdminRequest, Command, DirectoryRequest, Lifecycle, NodeState, Placement, RequestInternals, RestoreRequest, Survival,
+    plan_directory_recovery,
 };
 use concur_simulator::{Violation, group_id, group_index, node_index, node_name};
 use easy_ext::ext;

@@ -15,7 +15,7 @@ use crate::connection::scope::locate;
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Placement};
 use concur::apply::Consent;
 use concur::membership::{ChangeError, Newcomer};
-use concur_directory::{Goal, Outage, PRIMARY_ALIAS, Progress};
+use concur_directory::{Goal, Outage, PRIMARY_ALIAS, Progress, RequestInternals};
 use std::time::Duration;
 
 /// A change, and the directory at its start.

@@ -18,6 +18,7 @@ use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Cluster, Member, Namespace, System};
 use concur_client::Options;
 use concur_client::admin::Admin;
+use concur_directory::RequestInternals;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;

@@ -6,7 +6,7 @@
 use super::placement::{PlacementGap, PlacementPlanner, SavedPlacement, drop_unknown_leaders};
 use crate::{
     Command, Directory, DirectoryError, DirectoryRequest, Environment, NamespaceSettings, NewNamespace, Placement, PlacementFallback,
-    REPLICAS_PER_NAMESPACE_MAX, RegionRule, RestoreGap,
+    REPLICAS_PER_NAMESPACE_MAX, RegionRule, RequestInternals, RestoreGap,
 };
 use concur_core::{GroupId, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::Newcomer;

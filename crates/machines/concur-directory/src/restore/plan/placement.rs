@@ -20,7 +20,6 @@ pub struct SavedPlacement {
 
 impl SavedPlacement {
     /// The placement that replaces it if that does not fit: as many of its voters as this many nodes can hold.
-    #[doc(hidden)]
     pub fn fallback(&self, node_count: usize) -> Placement {
         let voter_count = match self.placement {
             Placement::Planned { replicas, .. } => replicas as usize,
@@ -30,7 +29,6 @@ impl SavedPlacement {
     }
 
     /// The gap of a namespace that has another placement. Any nodes can stand in for pinned voters.
-    #[doc(hidden)]
     pub fn gap(&self, namespace: &str, message: &str) -> RestoreGap {
         let wanted = if self.placement == Placement::Pinned { self.fallback(REPLICAS_PER_NAMESPACE_MAX) } else { self.placement.clone() };
         RestoreGap::new(namespace, RestoreGapKind::Placement(wanted), message)

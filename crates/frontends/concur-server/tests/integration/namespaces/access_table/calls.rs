@@ -8,6 +8,7 @@ use bytes::Bytes;
 use concur::directory::DirectoryRequest;
 use concur::typed::{encode_command, encode_query};
 use concur_core::{ErrorCause, ReplicaId, Wire};
+use concur_directory::RequestInternals;
 use concur_kv::{Command, Query};
 use concur_kv_service::auth::SignedToken;
 use concur_peers::Change;
