@@ -57,17 +57,17 @@ mod validation;
 
 pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
-pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, ReplicaId, StateMachine, Strategy};
+pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
 pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{ErrorMessage, Remedy};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
-pub use concur_kv::{KvError, Retention};
+pub use concur_kv::{Kv, Retention};
 #[cfg(feature = "serve")]
 pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
 pub use concur_node::handle::{
-    Answer, GroupStatus, Handle, MemberState, ReadOptions, ReconfigureError, Refused, Reply, Session, Stamp, TokenRefused,
+    Answer, GroupStatus, Handle, MemberState, ReadOptions, ReconfigureError, Refused, Reply, Session, TokenRefused,
 };
 pub use concur_node::{GroupView, NodeError};
 pub use prediction::comparison::Comparison;

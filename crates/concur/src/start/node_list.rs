@@ -44,12 +44,12 @@ impl NodeList {
     /// # Errors
     ///
     /// Fails if the directory is damaged or cannot be read.
-    pub fn stored_member(data_dir: &Path) -> Result<Option<Member>, NodeError> {
+    pub(crate) fn stored_member(data_dir: &Path) -> Result<Option<Member>, NodeError> {
         Ok(EnrolmentRecord::read(data_dir)?.map(|record| record.applicant.node).map(|node| Member::new(node.name, node.peer, node.client)))
     }
 
     /// Like [`System::data_dir_of`], but prefers an existing directory whose name differs only in case, as host names may.
-    pub fn default_data_dir(system: &System, name: &str) -> PathBuf {
+    pub(crate) fn default_data_dir(system: &System, name: &str) -> PathBuf {
         let path = system.data_dir_of(name);
         let Some(file_name) = path.file_name().filter(|_| !path.exists()) else { return path };
 

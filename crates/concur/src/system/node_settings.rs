@@ -86,7 +86,7 @@ impl System {
 
     /// Sets the keys that [`node_settings`](Self::node_settings) returned. Unknown keys, unreadable values and the keys of namespaces that
     /// this system lacks are ignored, because a node may run another release. `members` applies only to a node list without members.
-    pub fn apply_node_settings(&mut self, settings: &BTreeMap<String, String>) {
+    pub(crate) fn apply_node_settings(&mut self, settings: &BTreeMap<String, String>) {
         for (path, value) in settings {
             if is_node_setting(path) {
                 let _ = self.set(path, value);
