@@ -13,7 +13,7 @@ use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
 use concur_core::internal::with_remedy;
 use concur_core::{ErrorCause, Remedy};
-use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
+use concur_directory::{AdminRequest, AuditChain, NamespaceChange, PRIMARY_ALIAS, RequestInternals};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use transport::{AttemptError, DirectoryReply, SendOptions};

@@ -3,6 +3,7 @@
 use crate::RunningMember;
 use concur_core::Remedy;
 use concur_core::internal::with_remedy;
+use concur_directory::RequestInternals;
 use concur_kv_service::{StoreHandle, reference_commands};
 use concur_node::handle::Refused;
 use concur_node::{ConsentCheck, DirectoryHandle};

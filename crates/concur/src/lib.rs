@@ -60,7 +60,6 @@ pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
 pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{ErrorMessage, Remedy};
-pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 pub use concur_kv::{Kv, Retention};
 #[cfg(feature = "serve")]

@@ -20,7 +20,7 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
-use concur_tls::InProcessEndpoint;
+use concur_tls::{EndpointInternals, InProcessEndpoint};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,7 @@
 use crate::admin::{create_keyspace, start_sole_member};
 use crate::member_clients::wait_until;
 use crate::started::wait_for_member;
+use concur::Kv;
 use concur::offline::{RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_backup::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, UnconfirmedRevival};
@@ -10,8 +11,10 @@ use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, ErrorKind, Goal,
     NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
+use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute, Placement, Survival};
 use concur_client::kv::{DeleteRange, Revision};
 use concur_client::{Keyspace, Level, Options, Store};
+use concur_directory::{CopyKind, History, UNLISTED_BACKUPS_ID, parse_backup_id};
 use concur_kv::Account;
 use concur_kv::cross_txn::{CrossCommand, FenceState, StoreId};
 use concur_testkit::{TIMEOUT, TempDir, free_address};

@@ -2,13 +2,14 @@
 
 use crate::started::wait_until_started;
 use bytes::Bytes;
-use concur::kv::{Command, Revision};
+use concur::kv::{Command, RangeQuery, Revision};
 use concur::watch::Watch;
 use concur::{
-    ApplyContext, Change, ClientError, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember,
+    ApplyContext, Change, ClientError, Corrupt, Fanout, Footprint, Kv, Level, Limits, Member, Namespace, Network, Order, RunningMember,
     StateMachine, System, Transport,
 };
 use concur_core::Consistency;
+use concur_node::handle::ServiceRequests;
 use concur_testkit::TIMEOUT;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -41,7 +42,15 @@ fn writes_are_visible_on_all_members_with_every_strategy() {
                 let applied_frontier = member.handle("default").unwrap().status().await.unwrap().applied;
                 for other in cluster.members() {
                     let store = other.store("default").unwrap();
-                    let stored_value = retry_until_ok(|| store.get_with(key.clone(), Consistency::After(applied_frontier.clone()))).await;
+                    let handle = other.handle("default").unwrap();
+                    let read_after_put = || {
+                        let consistency = Consistency::After(applied_frontier.clone());
+                        let query = RangeQuery { key: key.clone().into(), ..RangeQuery::default() };
+                        let footprint = Footprint::read(query.key.clone());
+                        let read = move |kv: &Kv| kv.range(&query).unwrap().kvs.pop().map(|entry| entry.value);
+                        handle.start_read(consistency, footprint, Instant::now() + TIMEOUT, read)
+                    };
+                    let (stored_value, _) = retry_until_ok(read_after_put).await;
                     assert_eq!(
                         stored_value.as_deref(),
                         Some(value.as_bytes()),

@@ -3,10 +3,9 @@
 use super::run_blocking;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use crate::directory::{DirectoryRequest, History};
+use crate::directory::DirectoryRequest;
 use crate::error::texts::Cause;
-use concur::offline::BackupSeries;
-use concur_backup::{Manifest, RemovableBackup};
+use concur_backup::{BackupSeries, Manifest, RemovableBackup};
 use concur_core::GroupId;
 use concur_directory::{BackupRecord, History, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, RequestInternals, format_backup_id};
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 use super::within::EraseWithinOptions;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
-use crate::directory::{ClusterView, DirectoryRequest, History, Origin};
+use crate::directory::{ClusterView, DirectoryRequest};
 use crate::error::texts::Cause;
 use bytes::Bytes;
 use concur_directory::{History, Origin, RequestInternals, keyspace_of_shard};
