@@ -79,7 +79,7 @@ impl<M: Machine> TypedClient<M> {
         }
     }
 
-    /// Evaluates a query at a [`Level`](crate::Level) or a [`Level`].
+    /// Evaluates a query at a [`Level`].
     ///
     /// # Errors
     ///
