@@ -59,7 +59,7 @@ pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
 pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
-pub use concur_core::{ErrorMessage, Remedy};
+pub use concur_core::{ErrorCause, ErrorMessage, Remedy};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 pub use concur_kv::{Kv, Retention};
 #[cfg(feature = "serve")]
@@ -77,7 +77,7 @@ pub use start::byte_machine::{MachineContext, PrivateDirectory};
 
 pub use cluster::group_observer::GroupObserver;
 pub use cluster::store::Store;
-pub use concur_kv_api::{ClientError, KeyValueStore};
+pub use concur_kv_api::{ClientError, Failure, KeyValueStore};
 #[cfg(feature = "serve")]
 pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsOptions, TlsPolicy, Version};
