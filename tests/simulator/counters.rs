@@ -2,7 +2,7 @@
 
 use crate::SHRINK_BUDGET;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Corrupt, Footprint, Level, Rng, StateMachine, Wire};
+use concur_base::{ApplyContext, Corrupt, Footprint, Level, Rng, StateMachine, Wire};
 use concur_simulator::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
 use concur_simulator::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
 use std::collections::BTreeMap;

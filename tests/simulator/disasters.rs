@@ -1,7 +1,7 @@
 //! Clusters that lose quorums, regions or everything, and are recovered and restored.
 
 use crate::seed_search::assert_valid_and_covers;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulations::namespaces::disasters;
 use concur_simulator::Options;
 

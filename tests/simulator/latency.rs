@@ -1,6 +1,6 @@
 //! Commit latencies equal their closed forms, for every published table and every strategy.
 
-use concur_core::{CommitPath, Ordering, Strategy};
+use concur_base::{CommitPath, Ordering, Strategy};
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, measure_sequential, measure_simultaneous, quorums};
 use concur_simulator::literature::{SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,7 @@ fn leaderless_conflicting_commands_take_a_second_round_trip() {
                 let expected = topology.slow_path_latency(&quorums, site, other);
                 assert_eq!(slow_path_latency, expected, "{} in {name}: {site} conflicts with {other}", strategy.traits.name);
                 let bound =
-                    topology.fast_path_latency(&quorums, site) + topology.kth_smallest_rtt(quorums.size(concur_core::Phase::Accept), site);
+                    topology.fast_path_latency(&quorums, site) + topology.kth_smallest_rtt(quorums.size(concur_base::Phase::Accept), site);
                 assert!(slow_path_latency <= bound, "{name}: a slow path begins at the latest when a fast quorum has replied");
             }
             assert!(slow_pairs >= site_count, "{name}: {slow_pairs} of {} pairs took the slow path", site_count * (site_count - 1));

@@ -1,6 +1,6 @@
 //! The load simulator's measurements follow from round trips and costs.
 
-use concur_core::{Level, Rng, Strategy};
+use concur_base::{Level, Rng, Strategy};
 use concur_decision::{find, registry};
 use concur_kv::Ordering;
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};

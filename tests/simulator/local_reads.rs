@@ -1,7 +1,7 @@
 //! Runs whose groups have local reads.
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulations::namespaces::disasters;
 use concur_simulator::Options;
 use concur_simulator::kind::Ordering;

@@ -3,7 +3,7 @@
 //! Lease time advances by the clients' commands, so that a run has many expiries. The log orders the writes to the protected resource.
 
 use bytes::Bytes;
-use concur_core::{ApplyContext, Corrupt, Footprint, Rng, StateMachine, Wire};
+use concur_base::{ApplyContext, Corrupt, Footprint, Rng, StateMachine, Wire};
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress};
 use concur_kv::{Command, Config, Kv, LeaseId, Reply};
 use concur_simulator::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};

@@ -2,7 +2,7 @@
 
 use crate::default_machine_check;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
 use concur_simulator::{MachineCheck, MachineFailure, ShrinkBudget};
 use std::collections::{BTreeMap, HashMap};
 use std::time::UNIX_EPOCH;

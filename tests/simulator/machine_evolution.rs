@@ -1,7 +1,7 @@
 //! The checks find a typed machine's plain fields, and tell compatible changes of its types from incompatible ones.
 
 use crate::default_machine_check;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_simulator::{MachineCheck, MachineFailure};
 use concur_typed::{Context, Events, Machine, Map, Maps, Outbox, Typed, encode_command};
 use serde::de::DeserializeOwned;

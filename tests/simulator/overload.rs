@@ -1,7 +1,7 @@
 //! Floods, bursts, slow members and a cut-off follower, for every registered protocol. The run's checkers enforce the limits.
 
 use crate::seed_search::options;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulator::overload::{self, ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope};
 use concur_simulator::{Options, Outcome, Verdict};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Distance costs few round trips: no member starves, and neither bursts, observers nor concurrent reads pay for extra ones.
 
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_decision::{all_strategies, find};
 use concur_simulator::latency::Topology;
 use concur_simulator::load::{Clients, Load, LoadFault, run};

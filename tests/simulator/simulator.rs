@@ -2,7 +2,7 @@
 
 use crate::SHRINK_BUDGET;
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_core::{
+use concur_base::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
     Value, wire_enum,
 };
@@ -175,7 +175,7 @@ fn member_that_serves_no_write_is_caught_although_every_client_finishes() {
         let mut protocol = (options("paxos").strategy.recover)(boot, start, effects)?;
         if me.0 == 2 {
             // It still votes, but rejects every proposal.
-            protocol.step(now, concur_core::AnyInput::Leave, effects);
+            protocol.step(now, concur_base::AnyInput::Leave, effects);
         }
         Ok(protocol)
     };

@@ -1,7 +1,7 @@
 //! The conformance suite explains its failures, and runs of whole replicas take the paths that a node takes.
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_core::{
+use concur_base::{
     Boot, Context, Corrupt, Input, Inspection, Instance, Protocol, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Traits, Urgent, Value,
     wire_struct,
 };

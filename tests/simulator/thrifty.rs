@@ -1,6 +1,6 @@
 //! Thrifty fan-out between five regions, compared with broadcast.
 
-use concur_core::{CommitPath, Phase, ReplicaSet, Strategy, nearest_quorum_rtt};
+use concur_base::{CommitPath, Phase, ReplicaSet, Strategy, nearest_quorum_rtt};
 use concur_network::{NoThriftyEffect, check_thrifty};
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
 use concur_simulator::load::{Answer, Clients, Cost, Load, LoadFault, LoadResult, run};

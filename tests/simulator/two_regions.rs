@@ -1,7 +1,7 @@
 //! Namespaces that survive the loss of either of their two regions.
 
 use crate::seed_search::assert_valid_and_covers;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulations::namespaces::disasters::two_regions;
 use concur_simulator::Options;
 

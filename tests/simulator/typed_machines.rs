@@ -2,7 +2,7 @@
 
 use crate::default_machine_check;
 use crate::seed_search::{assert_valid_and_covers, options};
-use concur_core::{ELAPSED_MS_MAX, Rng};
+use concur_base::{ELAPSED_MS_MAX, Rng};
 use concur_simulations::CheckMode;
 use concur_simulator::{MachineCheck, MachineFailure};
 use concur_typed::{Context, Machine, Map, Maps, Timers, Typed, encode_command, encode_query};

@@ -1,7 +1,7 @@
 //! A default sweep has ambushes of reconfigurations, lease renewals and varied timeouts.
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulations::CheckMode;
 use concur_simulator::{Options, Schedule, Verdict};
 use std::collections::BTreeSet;

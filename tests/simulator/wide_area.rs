@@ -1,6 +1,6 @@
 //! Between regions, write latency follows from the round trips, whatever the number of clients. On a LAN, one batch is in flight at a time.
 
-use concur_core::{CommitPath, Ordering, Strategy};
+use concur_base::{CommitPath, Ordering, Strategy};
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
 use concur_simulator::load::{Clients, Cost, Load, LoadResult, run};
 use std::time::Duration;

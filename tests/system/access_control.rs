@@ -1,7 +1,7 @@
 //! File permissions of a node's data, and access to an open namespace when another one has auth enabled.
 
 use crate::{cluster, concur};
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ExecuteRequest, SnapshotRequest};
 use concur_testkit::{CommandExt, ROOT_PASSWORD, grpc, http, wait_until};
@@ -47,7 +47,7 @@ async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
         .start_all()
         .with_auth_enabled();
     let mut native_client = ConcurClient::new(grpc::channel(cluster.client_address(0)));
-    let change = concur::membership::Change::Move { id: concur_core::ReplicaId(0), peer: "127.0.0.1:1".into(), client: String::new() };
+    let change = concur::membership::Change::Move { id: concur_base::ReplicaId(0), peer: "127.0.0.1:1".into(), client: String::new() };
     let change = concur_proto::concur::v1::ChangeRequest { change: change.to_bytes(), ..Default::default() };
     let execute = |command: concur_client::kv::Command| ExecuteRequest { command: command.to_bytes(), ..Default::default() };
     let rejections = [

@@ -5,7 +5,7 @@
 
 use crate::registers::{Api, PER_KEY_NAMESPACE, Workload};
 use crate::{cluster, fault_config, test_each_strategy};
-use concur_core::{Ordering, Rng};
+use concur_base::{Ordering, Rng};
 use concur_testkit::env_number;
 
 const MEMBER_COUNT: usize = 3;

@@ -3,8 +3,8 @@
 use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
 use concur::{ApplyContext, Corrupt, Footprint, RunningMember, StateMachine, System};
+use concur_base::Wire;
 use concur_client::{Client, Options};
-use concur_core::Wire;
 use concur_store::engine::{Engine, RedbEngine};
 use concur_store::snapshot::SnapshotReader;
 use concur_testkit::{Cluster, CommandExt, TIMEOUT, http, text};

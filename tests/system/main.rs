@@ -165,7 +165,7 @@ macro_rules! test_each_strategy {
                     #[tokio::test]
                     $(#[$attribute])?
                     async fn $d folder() {
-                        let strategy = <concur_decision::$d folder::$d protocol as concur_core::Protocol>::TRAITS.name;
+                        let strategy = <concur_decision::$d folder::$d protocol as concur_base::Protocol>::TRAITS.name;
                         tokio::task::LocalSet::new().run_until(super::$check(strategy)).await;
                     }
                 )+};

@@ -50,7 +50,7 @@ async fn wait_for_leader_in(cluster: &Cluster, members: &[&str]) -> Duration {
             Some((name, _)) if members.contains(&name.as_str()) => return hold_down,
             Some((_, wait_reason)) => {
                 if let Some((_, period)) = wait_reason.split_once("a hold-down period of ") {
-                    hold_down = concur_core::parse_duration(period).unwrap();
+                    hold_down = concur_base::parse_duration(period).unwrap();
                 }
             }
             None => {}

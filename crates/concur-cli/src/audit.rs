@@ -16,8 +16,8 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{OutputArgs, own_variable, write_stdout};
 use clap::{Args, Subcommand};
 use concur_backup::files::{Access, PendingFile, write_report};
+use concur_base::helpers::pluralise;
 use concur_client::directory::ClusterView;
-use concur_core::internal::pluralise;
 use concur_directory::{AuditChain, History, VerifiedLog};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use crate::terminal::output::{OutputArgs, Table};
 pub(crate) use crate::terminal::text_file::read;
 use clap::{Args, Subcommand};
 use concur::{Document, Finding, Location, Prediction, System};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

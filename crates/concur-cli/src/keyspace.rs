@@ -16,9 +16,9 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::flag_sources::FlagSources;
 use bytes::Bytes;
 use clap::{Arg, Args, Subcommand};
+use concur_base::helpers::pluralise;
 use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{ClusterView, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceUpdate, NewRoute, Placement};
-use concur_core::internal::pluralise;
 use concur_directory::RouteView;
 use concur_directory::shard_names::fold_shard_messages;
 use serde_json::json;

@@ -47,7 +47,7 @@ pub use certificates::NodeCertificates;
 pub use concur::membership::Newcomer;
 pub use concur_backup::{BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, StoredBackup};
 pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo};
-pub use concur_core::MemberState;
+pub use concur_base::MemberState;
 pub use concur_directory::Goal;
 pub use concur_directory::health::QuorumLoss;
 pub use concur_directory::recovery::RecoveryPlan;

@@ -11,8 +11,8 @@ use crate::error::Failure;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
-use concur_core::internal::with_remedy;
-use concur_core::{ErrorCause, Remedy};
+use concur_base::helpers::with_remedy;
+use concur_base::{ErrorCause, Remedy};
 use concur_directory::{AdminRequest, AuditChain, NamespaceChange, PRIMARY_ALIAS, RequestInternals};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,7 +62,7 @@ pub enum AdminError {
     Client(#[from] ClientError),
 }
 
-concur_core::debug_as_display!(AdminError);
+concur_base::debug_as_display!(AdminError);
 
 impl AdminError {
     /// The remedy that its message suggests.

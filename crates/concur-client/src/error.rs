@@ -96,7 +96,7 @@ fn is_connect_failure(status: &Status) -> bool {
 
 /// The message of a status's innermost cause, or of the status itself.
 pub(crate) fn root_cause_message(status: &Status) -> String {
-    status.source().map_or_else(|| status.message().to_owned(), concur_core::internal::root_cause)
+    status.source().map_or_else(|| status.message().to_owned(), concur_base::helpers::root_cause)
 }
 
 /// How a message names an endpoint. The placeholder address of a member in this process would mean nothing to the reader.

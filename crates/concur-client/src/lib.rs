@@ -76,9 +76,9 @@ pub mod typed;
 mod watch;
 
 pub use client::Client;
-pub use concur_core::ReadOptions;
-pub use concur_core::{Confirmation, ErrorCause, HistoryMismatch, Level, ReadToken};
-pub use concur_core::{ErrorMessage, Remedy};
+pub use concur_base::ReadOptions;
+pub use concur_base::{Confirmation, ErrorCause, HistoryMismatch, Level, ReadToken};
+pub use concur_base::{ErrorMessage, Remedy};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};

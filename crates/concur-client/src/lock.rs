@@ -73,7 +73,7 @@ impl std::str::FromStr for FencingToken {
 #[non_exhaustive]
 pub struct ParseFencingTokenError;
 
-concur_core::debug_as_display!(ParseFencingTokenError);
+concur_base::debug_as_display!(ParseFencingTokenError);
 
 /// How to acquire a lock. Start from [`LockOptions::new`].
 #[derive(Debug, Clone)]
@@ -141,7 +141,7 @@ pub enum LockError {
     Client(#[from] ClientError),
 }
 
-concur_core::debug_as_display!(LockError);
+concur_base::debug_as_display!(LockError);
 
 /// What a holder knows about its lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::transaction::function_run::record_plain_command;
 use crate::transaction::view::Source;
 use crate::watch::ResumingWatch;
 use crate::watch::read_ahead::ReadAhead;
-use concur_core::{Confirmation, Epoch, Level, ReadOptions, Wire};
+use concur_base::{Confirmation, Epoch, Level, ReadOptions, Wire};
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{Answer, Command, LeaseId, Put, Query, Reply, Revision};
 use concur_kv_api::backend::{Batches, SingleStore, at_level, decode_answer, decode_reply};

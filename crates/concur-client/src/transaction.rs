@@ -22,7 +22,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::store::Store;
 use calls::TICKET_REUSE_TIME;
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
 use concur_kv::{Op, RangeQuery, Txn};
 use concur_kv_api::backend::check_history;

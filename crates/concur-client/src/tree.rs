@@ -7,7 +7,7 @@ use crate::retry::attempt::QueryCost;
 use crate::watch::ResumingWatch;
 use crate::{Client, ClientError, Level, Options, ReadOptions, Stamped};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_tree::native::{CREATED_EVENT, encode_request, inherit_acls};
 use concur_tree::{Operation, Reply};
 
@@ -50,7 +50,7 @@ pub enum Error {
     Rejected(#[from] Rejection),
 }
 
-concur_core::debug_as_display!(Error);
+concur_base::debug_as_display!(Error);
 
 impl Error {
     /// The tree's reason, if it rejected the request.

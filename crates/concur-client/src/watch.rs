@@ -17,7 +17,7 @@ use crate::error::{ClientError, status_failure};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::backoff;
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReadToken, Wire};
+use concur_base::{Epoch, GroupId, ReadToken, Wire};
 use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
 use concur_kv_api::backend::{change, check_history, start_revision};
 use concur_kv_api::{Change, Watch};

@@ -1,73 +1,39 @@
-//! The core types and traits that all Concur crates share.
+//! The types and traits with which you write a consensus protocol for Concur.
 //!
-//! - [`Protocol`]: a consensus protocol, as a state machine that takes an [`Input`] and returns [`Effect`]s.
-//! - [`StateMachine`]: the replicated application.
-//! - [`Value`] and [`Frontier`]: a decided value, and a replica's applied position.
-//! - [`Footprint`]: the read and write sets that determine which commands conflict.
-//! - [`QuorumSystem`]: the sets of replicas that form a quorum.
-//! - [`ReplicaId`], [`Epoch`], [`Instance`] and [`BatchId`]: typed identifiers.
+//! # Where to start
 //!
-//! The crate contains no protocol, performs no I/O and reads no clock: time and randomness are arguments ([`Time`], [`Rng`]). Transport,
-//! log truncation and membership belong to other crates.
+//! Each of these has an example.
+//!
+//! 1. A [`Protocol`] is the logic of one voter. It handles each [`Input`] by calling the methods of a [`Context`].
+//! 2. [`Traits::new`] names the protocol, and says what kind it is.
+//! 3. [`Wire`] encodes its messages and records.
+//! 4. A [`QuorumSystem`] says which sets of voters form a quorum.
+//!
+//! A protocol decides a [`Value`] for each [`Instance`], and a [`Frontier`] is the set of instances that a replica has applied. The other
+//! items are identifiers, and the arguments and results of these traits.
+//!
+//! A protocol performs no I/O and reads no clock: [`Time`] and [`Rng`] are arguments. Concur provides the transport, the log and the
+//! membership. `concur-sim` tests a protocol, and `concur` runs it.
 
-mod commit_path;
-mod confirmation;
-mod detailed_inspection;
-mod encoded_entries;
-mod error_cause;
-mod footprint;
-mod frontier;
-mod ids;
-#[doc(hidden)]
-pub mod internal;
-mod key_locks;
-mod latency_formula;
-mod link_delays;
-mod member_state;
-mod model_disk;
-mod pieces;
-mod protocol;
-mod quorum;
-mod range_set;
-mod read_level;
-mod read_token;
-mod remedy;
-#[cfg(feature = "serde")]
-mod serialize;
-mod state_machine;
-mod stored_state;
-mod time;
-mod trace;
-mod type_erasure;
-mod units;
-mod value;
-pub mod wire;
+pub use concur_base::{Boot, Config, Context, Corrupt, Effect, Health, Input, Mark, Order, Protocol, Refusal, Strategy, Urgent};
 
-pub use commit_path::*;
-pub use confirmation::Confirmation;
-pub use detailed_inspection::{DetailedInspection, UncommittedEntry};
-pub use encoded_entries::{EncodedEntries, EntriesEncoder};
-pub use error_cause::ErrorCause;
-pub use footprint::*;
-pub use frontier::*;
-pub use ids::*;
-pub use key_locks::{KeyLocks, RESERVATION_DELAY};
-pub use latency_formula::{IdleWrite, LatencyFormula};
-pub use link_delays::LinkDelays;
-pub use member_state::MemberState;
-pub use model_disk::*;
-pub use pieces::{PieceSink, Pieces, Tail};
-pub use protocol::*;
-pub use quorum::*;
-pub use range_set::*;
-pub use read_level::*;
-pub use read_token::*;
-pub use remedy::{ErrorMessage, Remedy};
-pub use state_machine::*;
-pub use stored_state::{StateLost, StoredState};
-pub use time::*;
-pub use trace::*;
-pub use type_erasure::*;
-pub use units::*;
-pub use value::*;
-pub use wire::{Malformed, Reader, Wire};
+// The description and the inspection of a protocol.
+pub use concur_base::{CommitPath, DetailedInspection, Family, Floor, Inspection, Ordering, Traits, UncommittedEntry};
+
+// The optional methods of a protocol.
+pub use concur_base::{IdleWrite, LatencyFormula, LinkDelays, ProposalRouting, Shortcuts};
+
+// Voters and quorums.
+pub use concur_base::{Phase, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+
+// Values and their positions.
+pub use concur_base::{Batch, Footprint, Frontier, Instance, LaneId, ReconfigEntry, Run, Value};
+
+// Identifiers.
+pub use concur_base::{Ballot, BatchId, BootCount, Epoch, GroupId, ReadId, Ticket};
+
+// The encoding.
+pub use concur_base::{Malformed, PieceSink, Pieces, Reader, Wire, wire_enum, wire_newtype, wire_struct};
+
+// Time and randomness.
+pub use concur_base::{DEADLINE_TOLERANCE_MS, Rng, Time};

@@ -2,7 +2,7 @@
 
 use crate::own_formula::formula_of;
 use concur::{DecisionMaking, Order, Quorums};
-use concur_core::{CommitPath, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{CommitPath, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 use serde::ser::{SerializeMap, Serializer};
 
 /// A possible system.

@@ -8,7 +8,7 @@ use crate::candidate::Candidate;
 use crate::candidate_result::MODEL_ERROR;
 use crate::search_space::SearchSpace;
 use concur::{Objective, Quorums};
-use concur_core::CommitPath;
+use concur_base::CommitPath;
 
 /// The number of voters of the plain system.
 pub(crate) const PLAIN_VOTERS: usize = 3;

@@ -11,7 +11,7 @@ use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use crate::zones::ZONES_PER_REGION;
 use concur::{DecisionMaking, Execution, Fanout, Level, Objective, Order, Quorums};
-use concur_core::{CommitPath, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{CommitPath, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 
 /// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
 const TIE_BREAK_WEIGHT: f64 = 0.01;

@@ -4,7 +4,7 @@
 //! and the anomaly come from the store's replies.
 
 use concur::{Level, Need, System, WriteMethod};
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Answer, Reply};
 use concur_simulator::{OperationKind, Schedule, ScriptedRun, Violation};
 use serde::Serialize;

@@ -7,7 +7,7 @@ use crate::placements::RankedCandidate;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::directory::Survival;
 use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
-use concur_core::internal::fnv1a;
+use concur_base::helpers::fnv1a;
 use concur_regions::canonical_name;
 use std::path::PathBuf;
 

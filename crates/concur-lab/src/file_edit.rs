@@ -24,7 +24,7 @@ pub enum EditError {
     UnsupportedLayout,
 }
 
-concur_core::debug_as_display!(EditError);
+concur_base::debug_as_display!(EditError);
 
 /// Returns `text` with the changes that make it describe `goal`. The goal may add tables to an array, but not remove or reorder them.
 pub(crate) fn edit_file(text: &str, goal: &System) -> Result<String, EditError> {

@@ -3,7 +3,7 @@
 use crate::candidate::Candidate;
 use crate::text::to_ms;
 use concur::DecisionMaking;
-use concur_core::{IdleWrite, LatencyFormula, QuorumSystem};
+use concur_base::{IdleWrite, LatencyFormula, QuorumSystem};
 use std::cell::RefCell;
 use std::time::Duration;
 

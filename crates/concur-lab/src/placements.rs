@@ -8,7 +8,7 @@ use crate::closed_forms::{ClientRouting, QuorumShape, ReplicaRtts};
 use crate::search_space::{DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, describe_quorums, needs_third_site, score, stated_regions_lost};
 use crate::text::{format_latency, infeasible_error, join_list, to_ms};
 use concur::{Execution, Objective, Quorums, ValidationError};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 
 /// How to survive the loss of a region with only two. It completes a sentence.
 pub(crate) const EITHER_REGION_ADVICE: &str = "give a `[[namespace]]` of the scenario the setting `survive = \"either-region\"`, with \

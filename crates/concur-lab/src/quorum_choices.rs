@@ -2,7 +2,7 @@
 
 use crate::search_space::SearchSpace;
 use concur::{DecisionMaking, Level, Network, Quorums, System};
-use concur_core::{CommitPath, Phase, ReplicaSet};
+use concur_base::{CommitPath, Phase, ReplicaSet};
 
 /// The smallest quorum that the search tries. A single voter would commit or read alone.
 const QUORUM_SIZE_MIN: usize = 2;

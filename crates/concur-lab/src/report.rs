@@ -19,8 +19,8 @@ use crate::requirements::Requirements;
 use crate::search_result::SearchResult;
 use crate::successive_halving::SearchError;
 use crate::text::join_list;
+use concur_base::helpers::pluralise;
 use concur_charts::{Annotated, Inputs, Listing, Page, Picture, Section, TextTable};
-use concur_core::internal::pluralise;
 
 /// Builds one figure of a comparison.
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;

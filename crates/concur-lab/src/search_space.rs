@@ -10,8 +10,8 @@ use concur::{
     Api, DecisionMaking, Execution, FailureDomain, FailureScenario, Fanout, Goals, Network, Objective, Order, Quorums, Scenario,
     ValidationError, Workload,
 };
-use concur_core::Ordering;
-use concur_core::internal::pluralise;
+use concur_base::Ordering;
+use concur_base::helpers::pluralise;
 use concur_directory::FailureDomains;
 use std::time::Duration;
 

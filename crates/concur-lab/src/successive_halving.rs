@@ -54,7 +54,7 @@ pub enum SearchError {
     Load(LoadError),
 }
 
-concur_core::debug_as_display!(SearchError);
+concur_base::debug_as_display!(SearchError);
 
 /// Runs trials in parallel and reports the progress.
 pub(crate) struct Runner<'s> {

@@ -3,7 +3,7 @@
 use crate::candidate::Candidate;
 use crate::search_space::SearchSpace;
 use concur::Timeouts;
-use concur_core::{Phase, nearest_quorum_rtt};
+use concur_base::{Phase, nearest_quorum_rtt};
 use std::time::Duration;
 
 impl SearchSpace<'_> {
@@ -31,7 +31,7 @@ impl SearchSpace<'_> {
             let row: Vec<Duration> = candidate.replicas.iter().map(|&to| self.places.round_trips[from][to]).collect();
             nearest_quorum_rtt(&quorums, Phase::Fast, &row).saturating_sub(nearest_quorum_rtt(&quorums, Phase::Accept, &row))
         };
-        let has_fast_path = candidate.strategy.0.traits.delay == concur_core::CommitPath::Fast;
+        let has_fast_path = candidate.strategy.0.traits.delay == concur_base::CommitPath::Fast;
         let wait = candidate.replicas.iter().map(wait).max().filter(|_| has_fast_path).unwrap_or_default();
         let derived_interval =
             (election_timeout / 10).max(Duration::from_millis((wait.as_millis() as u64).saturating_mul(2).saturating_add(10)));

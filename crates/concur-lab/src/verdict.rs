@@ -21,7 +21,7 @@ use crate::search_space::SearchSpace;
 use crate::text::{capitalise, contrast_values, format_approximate, format_latency, format_percent, join_list, to_ms};
 use crate::volume_choice::VolumeChoice;
 use concur::{Execution, Fanout, Member, Objective, Order, RoundTripSource};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use subjects::{SUBJECT, merge_sentences};
 
 /// The most regions that a sentence lists as estimated.

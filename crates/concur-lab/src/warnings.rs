@@ -18,7 +18,7 @@ use crate::text::{format_latency, format_latency_difference, to_ms};
 use crate::verdict::subjects::SUBJECT;
 use crate::verdict::table::stops_with_a_region;
 use concur::{Api, Candidates, Namespace, Quorums, RoundTripSource, RoundTrips, Scenario, System};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_regions::CloudRegion;
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //! The cause travels as metadata, because etcd's clients compare exact texts and the released `Rejection.Reason` cannot grow.
 
 use crate::metadata::{ERROR_CAUSE, REMEDY};
-use concur_core::{ErrorCause, Remedy};
+use concur_base::{ErrorCause, Remedy};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 

@@ -27,7 +27,7 @@ pub mod metadata {
     pub const NOT_APPLIED: &str = "concur-not-applied";
     /// In an error: the name of a [`Reason`](crate::concur::admin::v1::rejection::Reason).
     pub const REASON: &str = "concur-reason";
-    /// In an error: the name of an [`ErrorCause`](concur_core::ErrorCause).
+    /// In an error: the name of an [`ErrorCause`](concur_base::ErrorCause).
     pub const ERROR_CAUSE: &str = "concur-error-cause";
     /// In an error: a [`Remedy`](crate::concur::admin::v1::Remedy), as JSON.
     pub const REMEDY: &str = "concur-remedy";

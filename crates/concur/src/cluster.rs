@@ -10,7 +10,7 @@ pub(crate) mod store;
 use crate::cluster::group_observer::GroupObserver;
 use crate::cluster::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
-use concur_core::{Level, MemberState, StateMachine};
+use concur_base::{Level, MemberState, StateMachine};
 use concur_kv::Kv;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]

@@ -1,8 +1,8 @@
 //! The cluster's directory, which lists and changes regions, nodes and namespaces while the cluster runs.
 
 use crate::RunningMember;
-use concur_core::Remedy;
-use concur_core::internal::with_remedy;
+use concur_base::Remedy;
+use concur_base::helpers::with_remedy;
 use concur_directory::RequestInternals;
 use concur_kv_service::{StoreHandle, reference_commands};
 use concur_node::handle::Refused;
@@ -27,7 +27,7 @@ pub enum AdminError {
     Unavailable(#[from] Refused),
 }
 
-concur_core::debug_as_display!(AdminError);
+concur_base::debug_as_display!(AdminError);
 
 impl AdminError {
     /// The remedy that its message suggests.

@@ -57,9 +57,9 @@ mod validation;
 
 pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
-pub use concur_core::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
-pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
-pub use concur_core::{ErrorCause, ErrorMessage, Remedy};
+pub use concur_base::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
+pub use concur_base::{Confirmation, HistoryMismatch, Level, ReadToken};
+pub use concur_base::{ErrorCause, ErrorMessage, Remedy};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 pub use concur_kv::{Kv, Retention};
 #[cfg(feature = "serve")]

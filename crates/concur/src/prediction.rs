@@ -1,6 +1,6 @@
 //! Predicts a system's fault tolerance and, where round trips are known, its write latencies.
 //!
-//! Latencies come from the *closed form* of the strategy's [`CommitPath`](concur_core::CommitPath), or from its own formula, over round-trip times and
+//! Latencies come from the *closed form* of the strategy's [`CommitPath`](concur_base::CommitPath), or from its own formula, over round-trip times and
 //! without simulation. It assumes an idle system: no queueing, disk or CPU time, a stable leader, and no conflicts unless stated. Behaviour under
 //! load is not predicted.
 
@@ -13,7 +13,7 @@ use crate::system::group_spec::GroupSpec;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::validation::placement::Placements;
 use crate::{Execution, Fanout, Member, Network, RoundTripSource, RoundTrips, System, Transport};
-use concur_core::{CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
+use concur_base::{CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
 use concur_directory::Survival;
 use concur_regions::canonical_name;
 use serde::{Serialize, Serializer};
@@ -173,7 +173,7 @@ fn third_site_note(system: &System) -> Option<String> {
     let members = system.numbered_members();
     let outsider = rules.find_map(|(survive, regions, jurisdiction)| {
         let allowed = (survive == Survival::EitherRegion).then(|| system.nodes_allowed_by(regions, jurisdiction))?;
-        ReplicaSet::first(members.len().min(concur_core::REPLICAS_MAX)).minus(allowed).iter().next()
+        ReplicaSet::first(members.len().min(concur_base::REPLICAS_MAX)).minus(allowed).iter().next()
     })?;
     Some(format!(
         "a third site outside a residency rule, such as {}, gets none of the restricted keys; like every node, it holds `{}`, the names of \

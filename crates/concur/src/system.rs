@@ -16,8 +16,8 @@ pub(crate) mod workload_sample;
 
 use crate::system::regulation::Regulation;
 use crate::{Keyspace, Security};
-use concur_core::Level;
-use concur_core::internal::CollectMap;
+use concur_base::Level;
+use concur_base::helpers::CollectMap;
 use concur_decision::DecisionMaking;
 use concur_directory::Survival;
 use concur_network::Fanout;
@@ -581,7 +581,7 @@ impl System {
     }
 
     /// The jurisdictions of the namespaces that have one.
-    pub(crate) fn jurisdictions_by_group(&self) -> BTreeMap<concur_core::GroupId, String> {
+    pub(crate) fn jurisdictions_by_group(&self) -> BTreeMap<concur_base::GroupId, String> {
         let restricted_namespaces = self.namespaces.iter().filter(|namespace| !namespace.jurisdiction.is_empty());
         restricted_namespaces.map(|namespace| (concur_node::group_id(&namespace.name), namespace.jurisdiction.clone())).collect_map()
     }

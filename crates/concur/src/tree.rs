@@ -6,7 +6,7 @@
 use crate::cluster::store::REQUEST_TIMEOUT;
 use crate::{Refused, RunningMember, TokenRefused};
 use bytes::Bytes;
-use concur_core::{Level, ReadToken, Wire};
+use concur_base::{Level, ReadToken, Wire};
 use concur_node::handle::TokenRequest;
 use concur_tree::{Command, Operation, Query, Reply};
 use concur_tree_service::TreeHandle;
@@ -51,7 +51,7 @@ pub enum Error {
     Rejected(#[from] Rejection),
 }
 
-concur_core::debug_as_display!(Error);
+concur_base::debug_as_display!(Error);
 
 impl Error {
     /// The tree's reason, if it rejected the request.

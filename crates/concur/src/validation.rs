@@ -19,7 +19,7 @@ use crate::file::schema::{self, Field};
 use crate::system::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::system::{DURATION_MAX, SHARE_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
-use concur_core::{Ordering, QuorumRule, ReplicaId, ReplicaSet, duration_to_string};
+use concur_base::{Ordering, QuorumRule, ReplicaId, ReplicaSet, duration_to_string};
 use concur_regions::closest_match;
 use concur_server::ListenerKind;
 use names::{NAMESPACE_CHARS_MAX, check_leader_names, invalid_name_finding, is_valid_name, region_table_header};
@@ -661,7 +661,7 @@ fn port_owner(system: &System, i: usize, port: u16) -> Option<String> {
     member.map(|member| format!("member `{}`", member.name)).or_else(|| other_namespace.map(|other| format!("namespace `{}`", other.name)))
 }
 
-fn check_order(order: Order, traits: &concur_core::Traits, field: String, findings: &mut Vec<Finding>) {
+fn check_order(order: Order, traits: &concur_base::Traits, field: String, findings: &mut Vec<Finding>) {
     if order == Order::PerKey && traits.order == Ordering::Total {
         let what = format!("{} orders all commands totally, so `per-key` has no effect", traits.title);
         let why = "the namespace loses its global revision and gains nothing";

@@ -2,8 +2,8 @@
 
 use super::start_cluster;
 use bytes::Bytes;
+use concur_base::Wire;
 use concur_client::{Level, Options, Store};
-use concur_core::Wire;
 use concur_measure::{Merge, Survey, Traffic};
 use concur_proto::concur::v1::MeasureRequest;
 use concur_proto::concur::v1::measurements_client::MeasurementsClient;

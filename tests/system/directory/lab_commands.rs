@@ -2,7 +2,7 @@
 
 use super::{Fleet, names};
 use crate::{SHORT_TIMEOUTS, cluster, concur};
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_testkit::{CommandExt, StartMode, TempDir};
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! The vectors for a function's part, which the clients for Python and Go replay too.
 
 use bytes::Bytes;
-use concur_core::{Epoch, Footprint, GroupId};
+use concur_base::{Epoch, Footprint, GroupId};
 use concur_kv::cross_txn::{StoreId, TrackedPart};
 use concur_kv::{Command, Config, DeleteRange, Kv, LeaseId, Op, Ordering, Put, footprint};
 use serde_json::{Map, Value};

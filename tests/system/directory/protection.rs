@@ -1,7 +1,7 @@
 //! The directory of a cluster whose primary namespace has auth enabled.
 
 use super::Fleet;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_proto::concur::v1::AdministerRequest;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb as pb;

@@ -11,7 +11,7 @@ mod workload;
 use crate::registers::{stop_tasks, with_timeout};
 use crate::{cluster, fault_config, test_each_strategy};
 use bytes::Bytes;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb::KeyValue;
 use concur_testkit::grpc::channel;

@@ -3,7 +3,7 @@
 use super::model::{Change, History, Outcome};
 use crate::registers::{CallResult, with_timeout};
 use bytes::Bytes;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use concur_proto::etcdserverpb::request_op::Request;

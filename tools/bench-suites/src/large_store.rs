@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
 use concur_proto::etcdserverpb::watch_request::RequestUnion;

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use concur_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde::Serialize;
 

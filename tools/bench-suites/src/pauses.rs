@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 
 use crate::args::PausesArgs;
 use crate::bulk_load;

@@ -1,6 +1,6 @@
 //! Formats the suites' reports as Markdown tables.
 
-use concur_core::internal::{format_thousands, pluralise};
+use concur_base::helpers::{format_thousands, pluralise};
 
 use crate::comparison::{CaseResult, Comparison, MachineInfo, OPEN_LOOP_LOAD_FACTOR, Pairing, Pairings, Placement, SystemInfo};
 use crate::distances::DistancesReport;

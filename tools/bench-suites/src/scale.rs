@@ -16,7 +16,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};

@@ -85,7 +85,7 @@ struct Arguments {
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    concur_core::parse_duration(text).ok_or_else(|| "expected a number with a unit, such as 90s, 2m or 1h".into())
+    concur_base::parse_duration(text).ok_or_else(|| "expected a number with a unit, such as 90s, 2m or 1h".into())
 }
 
 fn build_plan(arguments: &Arguments) -> Result<Plan, String> {

@@ -1,7 +1,7 @@
 //! Round trips through the wire codec.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_network::{Body, EncodedChunk, Envelope};
 use std::fmt::Debug;
 

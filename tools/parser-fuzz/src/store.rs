@@ -1,7 +1,7 @@
 //! Loads a snapshot into the key-value store, and provides commands that produce a varied one.
 
 use bytes::Bytes;
-use concur_core::{Corrupt, StateMachine};
+use concur_base::{Corrupt, StateMachine};
 use concur_kv::{
     Access, AuthCommand, Command, Config, DeleteRange, Kv, LeaseId, Op, Ordering, Permission, Put, Query, RangeQuery, Revision, Txn,
 };

@@ -1,7 +1,7 @@
 //! The core of `cargo xtask check --overload`: runs a sweep or replays a seed, and reports the result as text.
 
 use crate::suite::replay_command;
-use concur_core::Ordering;
+use concur_base::Ordering;
 use concur_simulator::overload::{Measurements, OverloadSchedule, run, trace};
 use concur_simulator::{
     Diagnosis, Explanation, Failure, Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig, TRACE_LINES_MAX,

@@ -3,8 +3,8 @@
 //! The requests of these runs depend on the cluster's state, so a script cannot list them. It lists *turns* instead: the intervals in which
 //! each *actor*, a client or the operator, may act. Each turn has random numbers of its own, which the removal of another does not change.
 
-use concur_core::internal::CollectMap;
-use concur_core::{ReplicaId, ReplicaSet, Rng};
+use concur_base::helpers::CollectMap;
+use concur_base::{ReplicaId, ReplicaSet, Rng};
 use concur_simulator::{Episode, Fault, Options, Outcome, Schedule, ShrinkBudget, Shrinker, mix_u64};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! All machines but the last, a spare, found the group.
 
-use concur_core::{Epoch, ReplicaId, Strategy};
+use concur_base::{Epoch, ReplicaId, Strategy};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{Event, Output, Request, RequestId};
 use concur_simulator::{Cluster, Fault, MachineEvent, Mode, Node, StateEntries, describe_epoch, node_index, node_name};

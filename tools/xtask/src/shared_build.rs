@@ -21,8 +21,8 @@ const COMMANDS: [(&str, &str); 8] = [
 
 /// Libraries, each with dependencies that most of its crates build on. Adding `concur-cli` to a program must not change their features.
 const FOUNDATIONS: [(&str, &[&str]); 2] = [
-    ("concur-sim", &["concur-core", "concur-peers", "rustix", "serde", "serde_core"]),
-    ("concur", &["concur-core", "num-traits", "rustix", "time", "tokio", "tracing", "tracing-core"]),
+    ("concur-sim", &["concur-base", "concur-peers", "rustix", "serde", "serde_core"]),
+    ("concur", &["concur-base", "num-traits", "rustix", "time", "tokio", "tracing", "tracing-core"]),
 ];
 
 pub(crate) fn check() -> Result<()> {
@@ -83,7 +83,7 @@ mod tests {
                 continue;
             }
             for file in rust_files(&crate::packages::package_dir(name).unwrap()).unwrap() {
-                assert!(!read_file(&file).unwrap().contains("debug_assert"), "{}: use `concur_core::check_invariant!`", file.display());
+                assert!(!read_file(&file).unwrap().contains("debug_assert"), "{}: use `concur_base::check_invariant!`", file.display());
             }
         }
     }

@@ -14,8 +14,8 @@ use crate::data::store::NamespaceArgs;
 use crate::terminal::exit::{CliResult, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, listed_line};
 use clap::{Args, Subcommand};
+use concur_base::helpers::pluralise;
 use concur_client::admin::{AuthReport, AuthUpdate, Users};
-use concur_core::internal::pluralise;
 use concur_directory::shard_names::join_namespaces;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! The sentences and the JSON in which `concur where`, `concur erase` and `concur audit` describe a namespace's history.
 
 use crate::terminal::output::escape_bytes;
+use concur_base::helpers::pluralise;
 use concur_client::directory::RegionRule;
-use concur_core::internal::pluralise;
 use concur_directory::{
     AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, UndoneErasures, format_backup_id,
 };

@@ -6,8 +6,8 @@ use crate::terminal::directory_args::ListArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Table, escape_bytes, or_dash};
 use clap::Args;
+use concur_base::helpers::pluralise;
 use concur_client::directory::ClusterView;
-use concur_core::internal::pluralise;
 use concur_directory::shard_names::keyspace_of_shard;
 use concur_directory::{CopyState, History, HoldingPeriod, NamespaceHistory};
 

@@ -3,7 +3,7 @@
 use super::evidence::{date, timestamp};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_directory::{ErasureTrace, History, KnownCopy};
 use serde_json::{Value, json};
 

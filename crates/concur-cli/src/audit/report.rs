@@ -1,9 +1,9 @@
 //! The page that `concur audit report` writes, for readers who are not engineers.
 
 use super::evidence::{backups_text, date, findings, holder_text, join, rule_text, unreached_backups};
+use concur_base::helpers::pluralise;
 use concur_charts::{Page, Presence, Residency, ResidencySite};
 use concur_client::directory::RegionRule;
-use concur_core::internal::pluralise;
 use concur_directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, VerifiedLog};
 use std::collections::BTreeMap;
 

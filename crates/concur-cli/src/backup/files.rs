@@ -17,7 +17,7 @@ const PASSED_OVER_NAMES_MAX: usize = 5;
 pub(crate) struct SpoolArgs {
     /// Space that a streamed, remote or encrypted backup may take in TMPDIR [default: half of the free space]
     #[arg(long, env = "CONCUR_SPOOL_LIMIT", value_name = "SIZE")]
-    #[arg(value_parser = |text: &str| concur_core::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
+    #[arg(value_parser = |text: &str| concur_base::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
     pub(crate) spool_limit: Option<u64>,
 }
 

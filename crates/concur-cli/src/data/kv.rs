@@ -8,10 +8,10 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, write_stdout};
 use bytes::Bytes;
 use clap::Args;
+use concur_base::helpers::pluralise;
+use concur_base::{Level, ReadToken};
 use concur_client::admin;
 use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
-use concur_core::internal::pluralise;
-use concur_core::{Level, ReadToken};
 use concur_kv_api::Listing;
 use concur_kv_api::backend::{Backend, at_level};
 use serde_json::{Value, json};

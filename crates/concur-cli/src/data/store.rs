@@ -7,11 +7,11 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
+use concur_base::Level;
+use concur_base::helpers::prefix_end;
 use concur_client::admin::{ResponseMetadata, StoreClient};
 use concur_client::kv::KeyValue;
 use concur_client::{ClientError, Keyspace, admin};
-use concur_core::Level;
-use concur_core::internal::prefix_end;
 use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
 

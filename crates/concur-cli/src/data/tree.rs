@@ -12,11 +12,11 @@ use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes, unl
 use crate::terminal::seconds::parse_seconds;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use concur_base::{Level, ReadToken};
 use concur_client::admin::{self, Admin};
 use concur_client::directory::DirectoryError;
 use concur_client::tree::{Acl, Error, EventKind, Identity, NewNode, Outcome, Permissions, Read, Stat, Tree, TreeError};
 use concur_client::{ErrorCause, ReadOptions, Stamped};
-use concur_core::{Level, ReadToken};
 use serde_json::{Map, Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read as _};

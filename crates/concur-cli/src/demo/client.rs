@@ -43,7 +43,7 @@ impl Client {
 
     /// Reads all keys under a prefix, from this node's local state.
     pub(crate) async fn scan_prefix(&mut self, prefix: &str) -> Result<BTreeMap<Bytes, Bytes>, Status> {
-        let range_end = concur_core::internal::prefix_end(prefix.as_bytes()).into();
+        let range_end = concur_base::helpers::prefix_end(prefix.as_bytes()).into();
         let request = RangeRequest { key: to_bytes(prefix), range_end, serializable: true, ..RangeRequest::default() };
         let response = with_timeout(self.timeout * 5, self.kv.range(request)).await?;
         Ok(response.into_inner().kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())

@@ -13,7 +13,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::write_stdout;
 use bytes::Bytes;
 use concur::Strategy;
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

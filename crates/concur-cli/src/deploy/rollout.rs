@@ -5,7 +5,7 @@ use crate::terminal::confirmation::{confirm_at_terminal, is_interactive, read_an
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message, print_notice};
 use crate::terminal::output::{Format, OutputArgs};
 use clap::Args;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_deploy::Deployment;
 use concur_deploy::rollout::{
     Consent, DEFAULT_SSH_COMMAND, MACHINE_LOCK_FILE, Risk, Rollout, RolloutOptions, RolloutPlan, Step, Supervisor, hold_machine_lock,

@@ -4,8 +4,8 @@ use crate::audit::evidence::timestamp;
 use crate::terminal::directory_args::ProgressArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::Table;
+use concur_base::helpers::pluralise;
 use concur_client::admin::{EraseWithinOptions, QueuedErasure};
-use concur_core::internal::pluralise;
 use serde_json::json;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) fn parse_within(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    concur_core::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
+    concur_base::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
 }
 
 pub(crate) async fn erase_within(

@@ -9,7 +9,7 @@ use crate::start::serve::parse_strategy;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::{Args, ValueEnum};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulator::{Fault, Options, Progress, Report, SweepConfig};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};

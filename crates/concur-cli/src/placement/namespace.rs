@@ -15,13 +15,13 @@ use crate::terminal::output::{Table, or_dash};
 use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand, ValueEnum};
 use concur::apply::Consent;
+use concur_base::Level;
 use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, ErrorKind, Goal};
 use concur_client::directory::{
     ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace, Placement, RegionRule,
     Survival,
 };
-use concur_core::Level;
 use concur_directory::shard_names::fold_shard_messages;
 use concur_directory::{CopyState, History};
 use serde_json::{Value, json};
@@ -830,7 +830,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
-    concur_core::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
+    concur_base::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 8GiB".into())
 }
 
 fn parse_share(text: &str) -> Result<u32, String> {

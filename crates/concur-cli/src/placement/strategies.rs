@@ -3,7 +3,7 @@
 use crate::terminal::exit::CliResult;
 use crate::terminal::output::{OutputArgs, Table};
 use clap::Args;
-use concur_core::{Family, Ordering, Phase, ReplicaSet, Strategy};
+use concur_base::{Family, Ordering, Phase, ReplicaSet, Strategy};
 use serde_json::{Value, json};
 use std::fmt::Write;
 

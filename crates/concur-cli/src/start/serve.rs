@@ -22,7 +22,7 @@ use crate::terminal::text_file;
 use addresses::parse_address;
 use clap::{Args, ValueEnum};
 use concur::{AuthOptions, DecisionMaking, Document, Member, Retention, RunError, ServeOptions, System};
-use concur_core::{parse_duration, parse_go_duration};
+use concur_base::{parse_duration, parse_go_duration};
 use concur_deploy::InstalledBundle;
 use concur_server::CommandLineOptions;
 use shutdown::shutdown_signal;
@@ -506,7 +506,7 @@ fn parse_token_ttl(text: &str) -> Result<u64, String> {
 }
 
 fn parse_byte_size(text: &str) -> Result<u64, String> {
-    concur_core::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
+    concur_base::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
 }
 
 /// The maximum emulated round trip.

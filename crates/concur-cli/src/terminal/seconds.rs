@@ -5,5 +5,5 @@ use std::time::Duration;
 /// Parses a duration with a unit, or a number of seconds.
 pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
     let has_unit = text.contains(char::is_alphabetic);
-    if has_unit { concur_core::parse_duration(text) } else { concur_core::parse_duration(&format!("{text}s")) }
+    if has_unit { concur_base::parse_duration(text) } else { concur_base::parse_duration(&format!("{text}s")) }
 }

@@ -1,7 +1,7 @@
 //! The files in `examples/systems` are valid, and the table in `examples/README.md` states their predictions.
 
 use concur::{Execution, Fanout, Network, Prediction, Quorums, Strategy, System, Transport};
-use concur_core::duration_to_string;
+use concur_base::duration_to_string;
 use concur_testkit::golden;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

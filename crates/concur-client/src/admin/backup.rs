@@ -28,7 +28,7 @@ use crate::error::endpoint_name;
 use crate::error::texts::Cause;
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
 use concur_backup::{BackupSeries, BackupUpload, Manifest, ManifestEntry, PrunedBackups, SavedBackup, SharedCuts, SnapshotInfo};
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use concur_directory::{AuditChain, ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{ListOperatorsRequest, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +76,7 @@ pub struct IncompleteBackup {
     pub manifest: Manifest,
 }
 
-concur_core::debug_as_display!(IncompleteBackup);
+concur_base::debug_as_display!(IncompleteBackup);
 
 impl Admin {
     /// Saves every namespace into an empty or absent directory, one after another. To restore them, begin with [`SavedBackup::open`].

@@ -6,7 +6,7 @@ use crate::directory::{AdminError, DirectoryError};
 use crate::error::texts::Cause;
 use crate::{Client, ClientError, Failure};
 use concur::membership::ChangeError;
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1::StatusRequest;
 use concur_tls::{ConnectCause, ConnectFailure};
@@ -37,7 +37,7 @@ pub struct Error {
 /// A `main` that returns the error prints this form, which adds the remedy in Rust.
 impl std::fmt::Debug for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&concur_core::internal::with_remedy(self, self.remedy()))
+        f.write_str(&concur_base::helpers::with_remedy(self, self.remedy()))
     }
 }
 

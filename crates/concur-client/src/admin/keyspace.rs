@@ -24,7 +24,7 @@ use super::error::{Error, Result};
 use super::handle::Admin;
 use crate::admin::keyspace::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
 use crate::etcd_fallback::lacks_admin_service;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_proto::concur::admin::v1::LocateKeyspaceRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;

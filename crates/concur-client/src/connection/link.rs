@@ -3,7 +3,7 @@
 use crate::connection::address::origin_of;
 use crate::connection::pool::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, STREAM_WINDOW_BYTES};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_directory::ClusterIdentity;
 use concur_tls::{ConnectFailure, Dialer, InProcessEndpoint};
 use futures_util::future::BoxFuture;

@@ -363,7 +363,7 @@ impl MemberChannels {
         options: &Options,
     ) -> Vec<Arc<NodeChannel>> {
         let mut nodes = self.candidates();
-        for address in self.usable_addresses(options, members.iter().take(concur_core::REPLICAS_MAX)) {
+        for address in self.usable_addresses(options, members.iter().take(concur_base::REPLICAS_MAX)) {
             if nodes.iter().all(|node| node.address != address) {
                 let known_node = known_node.clone().filter(|node| node.address == address);
                 nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.scope, &self.interceptor, &self.check, options).ok()));

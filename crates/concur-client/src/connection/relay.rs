@@ -8,7 +8,7 @@ use crate::connection::address::origin_of;
 use crate::connection::link::{Link, LinkDialer, NODE_HEADER, header_text, tries_max};
 use crate::connection::pool::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use bytes::Bytes;
-use concur_core::internal::root_cause;
+use concur_base::helpers::root_cause;
 use concur_proto::metadata::NOT_APPLIED;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, Incoming};

@@ -6,7 +6,7 @@ use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
 use crate::error::texts::{Cause, DecodeCause};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
-use concur_core::{ErrorMessage, Malformed, Remedy, Wire};
+use concur_base::{ErrorMessage, Malformed, Remedy, Wire};
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
 use concur_directory::{AdminReply, AdminRequest, DirectoryError, KeyspaceChange, STORE_KIND};
 use concur_proto::concur::admin::v1 as pb;

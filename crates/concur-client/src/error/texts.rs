@@ -2,7 +2,7 @@
 //!
 //! etcd and the first releases send no cause, so a row must keep matching what they send.
 
-pub(crate) use concur_core::ErrorCause as Cause;
+pub(crate) use concur_base::ErrorCause as Cause;
 use concur_kv::KvError;
 use concur_kv::cross_txn::CrossError;
 use concur_proto::cause::CauseMetadata;

@@ -2,7 +2,7 @@
 
 use super::router::{Router, name_shard, refused, split, try_join_all};
 use crate::{ClientError, Level, ReadOptions, Stamped, Store};
-use concur_core::Epoch;
+use concur_base::Epoch;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Answer, KeyValue, KvError, Query, RangeAnswer, RangeQuery, Revision};
 use concur_kv_api::Listing;

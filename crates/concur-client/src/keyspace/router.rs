@@ -15,7 +15,7 @@ use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};

@@ -5,7 +5,7 @@ use crate::error::write_applied;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, ErrorCause, Failure, Transaction, TransactionOutcome};
 use bytes::Bytes;
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part_size, is_large_part};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Compare, DeleteRange, Op, RangeAnswer, RangeQuery, Revision, SortOrder, Txn};

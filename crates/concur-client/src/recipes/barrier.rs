@@ -78,7 +78,7 @@ pub enum BarrierError {
     Client(#[from] ClientError),
 }
 
-concur_core::debug_as_display!(BarrierError);
+concur_base::debug_as_display!(BarrierError);
 
 impl Store {
     /// The barrier `name`, for `size` participants.

@@ -4,7 +4,7 @@
 //! [bound](crate::Client::bound) client.
 
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReadToken, Wire};
+use concur_base::{Epoch, GroupId, ReadToken, Wire};
 
 #[derive(Debug, Clone)]
 pub(crate) struct History {

@@ -1,7 +1,7 @@
 //! `TokenTracker` maintains a client's read token, so that later requests are ordered after its earlier reads and writes.
 
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, HistoryMismatch, Level, ReadToken, Wire};
+use concur_base::{Epoch, GroupId, HistoryMismatch, Level, ReadToken, Wire};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
@@ -147,7 +147,7 @@ impl TokenTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Frontier, Position};
+    use concur_base::{Frontier, Position};
 
     fn token(history: u64, count: u64) -> ReadToken {
         let mut token = ReadToken::default();

@@ -18,7 +18,7 @@ use crate::session::history::History;
 use crate::watch::ResumingWatch;
 use crate::{Change, ClientError, Store, Watch};
 use bytes::Bytes;
-use concur_core::{Epoch, Level};
+use concur_base::{Epoch, Level};
 use concur_kv::{KvError, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
 use concur_kv_api::backend::SingleStore;
 use std::collections::BTreeMap;

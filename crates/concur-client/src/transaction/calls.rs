@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::connection::pipeline::Call;
 use crate::error::{ClientError, Failure, failure_in, rejection_reason, status_failure};
 use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Guard, StoreId, is_large_part};
 use concur_kv::{Account, Txn};
 use concur_proto::concur::admin::v1::rejection::Reason;

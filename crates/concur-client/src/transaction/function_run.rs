@@ -3,7 +3,7 @@
 //! A plain write to a key that the function has read makes every attempt conflict. A transaction inside the function waits for the keys
 //! that the function has reserved. Calls on other keys, and those of other tasks, are unaffected.
 
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_kv::{Command, Op, OpReply, Ordering, Reply, Txn, TxnReply};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,7 +1,7 @@
 //! `Reservations` keeps a function's turn while the function runs, and releases it when it is dropped.
 
 use crate::Client;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;

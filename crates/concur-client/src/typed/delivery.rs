@@ -2,7 +2,7 @@
 
 use super::{TypedClient, TypedError, Undecodable, ValueKind, checked_command, query_collection};
 use crate::lock::FencingToken;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_typed::{
     CLAIMS_MAX, Claim, ClaimedEffect, CollectionQuery, EffectId, Encoded, Machine, OutboxCommand, Rejection, Typed, decode_reply,
 };

@@ -19,7 +19,7 @@ pub enum TypedError {
     Undecodable(#[from] Undecodable),
 }
 
-concur_core::debug_as_display!(TypedError);
+concur_base::debug_as_display!(TypedError);
 
 /// A value that does not have the expected type, usually because a later version of the machine has produced it.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +31,7 @@ pub struct Undecodable {
     pub reason: String,
 }
 
-concur_core::debug_as_display!(Undecodable);
+concur_base::debug_as_display!(Undecodable);
 
 /// A kind of value that a machine sends to its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

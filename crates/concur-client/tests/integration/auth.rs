@@ -2,9 +2,9 @@
 
 use crate::started::wait_until_started;
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
+use concur_base::Wire;
 use concur_client::kv::{Command, KvError, Put, Query};
 use concur_client::{ClientError, ErrorCause, Login, Options, Store, Watch};
-use concur_core::Wire;
 use concur_kv::Account;
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::concur_client::ConcurClient;

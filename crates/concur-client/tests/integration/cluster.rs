@@ -2,9 +2,9 @@
 
 use crate::started::wait_until_started;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
+use concur_base::Wire;
 use concur_client::kv::{Command, Compare, KvError, LeaseId, Put, Relation, Reply, Revision, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Watch};
-use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest};
 use concur_testkit::TIMEOUT;

@@ -2,8 +2,8 @@
 
 use crate::started::wait_until_started;
 use concur::{Namespace, System, Timeouts};
+use concur_base::Wire;
 use concur_client::kv::Query;
-use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{Level, ReadRequest};
 use concur_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};

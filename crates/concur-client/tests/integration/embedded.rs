@@ -80,7 +80,7 @@ fn guide_quotes_the_scheduler() {
 #[test]
 fn typed_machine_passes_the_check() {
     let check = MachineCheck { sequences: 4, simulations: 1, shrink_budget: ShrinkBudget::Runs(2000), ..MachineCheck::default() };
-    let generate = |rng: &mut concur_core::Rng| [Command::Increment, Command::Reset][rng.below(2) as usize](rng.below(3) as u8);
+    let generate = |rng: &mut concur_base::Rng| [Command::Increment, Command::Reset][rng.below(2) as usize](rng.below(3) as u8);
     check.run(Typed::<Counter<2>>::for_tests, generate, encode_command::<Counter<2>>).unwrap();
 }
 

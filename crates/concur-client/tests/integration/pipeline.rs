@@ -4,10 +4,10 @@ use crate::auth::{authenticate, enable_auth, start_cluster, with_token};
 use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::{Cluster, Namespace, System, Timeouts};
+use concur_base::{Frontier, GroupId, Position, ReadToken, Wire};
 use concur_client::admin::Admin;
 use concur_client::kv::{Put, Query, RangeQuery};
 use concur_client::{ClientError, Level, Login, Options, Store, Watch};
-use concur_core::{Frontier, GroupId, Position, ReadToken, Wire};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::pipeline_client::PipelineClient;
 use concur_proto::concur::v1::pipeline_reply::Event;
@@ -329,9 +329,9 @@ async fn exchange(cluster: &Cluster, requests: Vec<pb::PipelineRequest>) -> Resu
 async fn slow_and_large_calls_are_overtaken_cancelled_and_bounded() {
     let cluster = start_member().await;
     let (_, store) = Proxy::default().start(&cluster, Options::default()).await;
-    let epoch = concur_core::Epoch(store.execute(Put::new("large", vec![0; 1 << 20])).await.unwrap().stamp.epoch);
+    let epoch = concur_base::Epoch(store.execute(Put::new("large", vec![0; 1 << 20])).await.unwrap().stamp.epoch);
     // This read waits for a position that the member never reaches.
-    let (_, cluster_id) = <(u8, u64)>::get(&mut concur_core::Reader::new(store.client().token().to_bytes())).unwrap();
+    let (_, cluster_id) = <(u8, u64)>::get(&mut concur_base::Reader::new(store.client().token().to_bytes())).unwrap();
     let (mut token, group) = (ReadToken::default(), GroupId(store.client().namespace_id().unwrap()));
     token.record(Position { cluster: cluster_id, group, history: Default::default(), applied: Frontier::slots(epoch, 1 << 40) }, false);
     let slow =

@@ -3,8 +3,8 @@
 use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, ReadOptions, System};
+use concur_base::{Epoch, Frontier, GroupId, Position};
 use concur_client::{Client, ClientError, Level, Options, ReadToken, Store};
-use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
 use concur_testkit::TIMEOUT;
@@ -89,7 +89,7 @@ async fn degraded_reads_are_opt_in_and_reported() {
     let cluster_id = store.client().status().await[0].1.as_ref().unwrap().cluster;
     unreachable_token.record(Position { cluster: cluster_id, group: status.group, history: Epoch(0), applied }, false);
     client.merge_token(&unreachable_token).unwrap();
-    let query = || concur_core::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
+    let query = || concur_base::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
     assert!(client.read(Level::Causal, query()).await.is_err());
 
     // The member degrades after three quarters of an attempt. On a busy machine, the last quarter of a short one may not suffice.

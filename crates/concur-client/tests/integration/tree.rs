@@ -2,12 +2,12 @@
 
 use crate::started::wait_until_started;
 use concur::{Cluster, Namespace, System, Timeouts};
+use concur_base::Wire;
 use concur_client::tree::{
     Acl, Error, EventKind, Identity, ListOptions, NewNode, NodeKind, Permissions, Rejection, Tree, TreeError, TreeWatcher, Write,
     digest_token,
 };
 use concur_client::{ClientError, Level, Options};
-use concur_core::Wire;
 use concur_testkit::TIMEOUT;
 use concur_tree::native::encode_request;
 use concur_tree::{Command, Operation, Query, Read};

@@ -13,7 +13,7 @@ use crate::SearchSpace;
 use crate::commands::command;
 use crate::survival::EITHER_REGION_VOTERS;
 use concur::Execution;
-use concur_core::CommitPath;
+use concur_base::CommitPath;
 use concur_measure::ClusterMeasurements;
 
 /// The fewest sampled writes with which a leaderless strategy is proposed.

@@ -5,7 +5,7 @@ use super::profile::{Demand, Profile, REQUESTS_MIN};
 use super::topology::Topology;
 use crate::commands::{command, flag};
 use crate::text::join_list;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_measure::{ClusterMeasurements, NodeMeasurements};
 use std::collections::{BTreeMap, BTreeSet};
 

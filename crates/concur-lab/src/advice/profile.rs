@@ -3,7 +3,7 @@
 use super::steps::Setup;
 use super::topology::Topology;
 use concur::{Execution, Scenario, Workload};
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_measure::{Merge, NamespaceMeasurements, NamespaceRules, NodeMeasurements, WorkloadCounters, describe_alarm};
 use std::time::Duration;
 

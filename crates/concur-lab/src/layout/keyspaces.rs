@@ -13,7 +13,7 @@ use crate::survival::recommended_survival;
 use crate::text::{format_approximate, join_list};
 use concur::apply::Observed;
 use concur::{Api, Keyspace, Level, Member, NodeList, Route, System};
-use concur_core::internal::fnv1a;
+use concur_base::helpers::fnv1a;
 use concur_directory::KEYSPACE_NAME_CHARS_MAX;
 use std::collections::BTreeMap;
 

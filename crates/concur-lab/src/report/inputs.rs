@@ -6,8 +6,8 @@ use crate::objective::objective_noun;
 use crate::search_space::{SearchSpace, describe_quorums};
 use crate::text::{format_latency, format_percent, join_list, to_ms};
 use concur::{Execution, Fanout, RoundTripSource};
+use concur_base::helpers::pluralise;
 use concur_charts::{Inputs, RoundTripTable, Row, Unit};
-use concur_core::internal::pluralise;
 
 impl Comparison<'_> {
     /// The resolved scenario, with its defaults.

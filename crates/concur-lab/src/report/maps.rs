@@ -7,8 +7,8 @@ use crate::comparison::Comparison;
 use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
 use concur::Quorums;
+use concur_base::{CommitPath, Phase};
 use concur_charts::{Map, NamespaceMap, NamespaceMaps, Site};
-use concur_core::{CommitPath, Phase};
 
 impl Comparison<'_> {
     /// The clients, the replicas, the leader and the nearest quorum of each region, in the default namespace.

@@ -7,8 +7,8 @@ use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
 use crate::text::{format_dollars, format_latency, join_list};
 use concur::Objective;
+use concur_base::helpers::pluralise;
 use concur_charts::SystemTable;
-use concur_core::internal::pluralise;
 
 /// Formats one property of a system, or returns `None` if the system lacks it.
 type Property = fn(&Pick) -> Option<String>;

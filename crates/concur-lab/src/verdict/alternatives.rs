@@ -8,7 +8,7 @@ use crate::objective::{convert_score, format_objective, objective_noun, objectiv
 use crate::search_space::SearchSpace;
 use crate::text::{contrast_values, format_approximate, format_dollars, format_latency};
 use concur::{Api, Execution, Fanout, Level, Objective, Prices};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 
 /// From this share of reads, `everywhere` is considered.
 const READ_HEAVY_SHARE: f64 = 0.8;

@@ -7,7 +7,7 @@ use crate::departures::Contrast;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
 use crate::text::{format_latency, format_percent, join_list};
 use concur::Objective;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 
 impl Comparison<'_> {
     /// Why the lab recommends this system for the default namespace, in a few sentences. Empty for given systems.

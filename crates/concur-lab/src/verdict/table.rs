@@ -16,7 +16,7 @@ use crate::survival::TIE_BREAK_ELECTIONS;
 use crate::text::{format_dollars, format_latency, join_list};
 use crate::trial::has_shortened_election;
 use concur::{Execution, Fanout, Objective, Order, Quorums, Route};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 
 /// A cell without a value.
 const EMPTY_CELL: &str = "-";

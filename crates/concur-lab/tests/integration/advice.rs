@@ -1,7 +1,7 @@
 //! The advisor on synthetic measurements.
 
 use concur::System;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_lab::EditError;
 use concur_lab::advice::{
     AdvisedFile, Autopilot, ChangeKind, ClusterMeasurements, Decision, NamespaceAdvice, Scope, Step, Verdict, advise,

@@ -2,8 +2,8 @@
 
 use crate::properties::generate_scenario;
 use concur::Scenario;
+use concur_base::Rng;
 use concur_charts::{Palette, Picture, Unit};
-use concur_core::Rng;
 use concur_lab::{Comparison, Search};
 
 const UNITS: [&str; 7] = ["µs", "ms", "s", "%", "B", "kB", "MB"];

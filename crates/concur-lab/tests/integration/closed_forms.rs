@@ -1,7 +1,7 @@
 //! Without load, the closed forms match the latencies of the real replicas.
 
 use concur::{DecisionMaking, Execution, Quorums, Scenario};
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_lab::{Candidate, Conditions, SearchSpace, build_load, rank_candidates};
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
 use concur_simulator::load::{Clients, Cost, Load, run};
@@ -35,7 +35,7 @@ fn predicted_and_measured(space: &SearchSpace<'_>, candidate: &Candidate, region
 fn check_placement(space: &SearchSpace<'_>, replicas: &[usize], region: usize, rng: &mut Rng, mismatches: &mut Vec<String>) {
     for &strategy in concur::all_strategies() {
         let leader = strategy.traits.has_leader.then(|| rng.below(replicas.len() as u64) as usize);
-        let order = if strategy.traits.order == concur_core::Ordering::Total { concur::Order::Total } else { concur::Order::PerKey };
+        let order = if strategy.traits.order == concur_base::Ordering::Total { concur::Order::Total } else { concur::Order::PerKey };
         let candidate = Candidate { strategy: DecisionMaking::from(strategy), replicas: replicas.to_vec(), leader, quorums: None, order };
         let (predicted_ms, measured_ms) = predicted_and_measured(space, &candidate, region, rng.next_u64());
         let deviation = (predicted_ms - measured_ms).abs() / predicted_ms;

@@ -5,7 +5,7 @@
 //! no transports, so the systems that differ only in their transport must give it the same settings.
 
 use concur::{Execution, Fanout, Link, Member, Network, Prediction, Quorums, Region, Strategy, System, Transport};
-use concur_core::QuorumRule;
+use concur_base::QuorumRule;
 use concur_node::ConfigureNode;
 use concur_simulator::load::{Clients, Load, run};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Compares the verdict with the best score that simulating every candidate under every failure finds.
 
 use concur::Scenario;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_lab::{Candidate, Conditions, Fault, Search, SearchSpace, objective_value, rank_candidates, run_trial, score};
 
 const MODEL_ERROR: f64 = 0.1;

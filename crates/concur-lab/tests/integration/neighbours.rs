@@ -84,7 +84,7 @@ fn local_search_is_close_to_the_enumeration_of_a_provider() {
     let is_public = |id: &&str| !["cn-", "us-gov-", "eusc-"].iter().any(|prefix| id.starts_with(prefix));
     let ids: Vec<&str> =
         concur_regions::all().iter().filter(|region| region.provider == "aws").map(|region| region.id).filter(is_public).collect();
-    let mut rng = concur_core::Rng::new(1);
+    let mut rng = concur_base::Rng::new(1);
     for strategy in ["raft", "raft-direct", "epaxos"].repeat(10) {
         let mut scenario = Scenario::from_toml(&format!("candidates = {{ strategies = '{strategy}', replicas = 3 }}")).unwrap();
         scenario.clients = [6.0, 3.0, 2.0, 1.0].map(|weight| (ids[rng.below(ids.len() as u64) as usize].into(), weight)).into();

@@ -1,7 +1,7 @@
 //! A protocol's own latency formula and quorums reach the conformance suite, the predictions and the lab.
 
 use concur::{DecisionMaking, Quorums, Scenario, System};
-use concur_core::{
+use concur_base::{
     Boot, Context, Corrupt, Frontier, IdleWrite, Input, Inspection, Instance, LatencyFormula, Protocol, QuorumRule, QuorumSystem, Refusal,
     ReplicaId, ReplicaSet, Strategy, Traits, Urgent, Value, wire_enum,
 };

@@ -1,7 +1,7 @@
 //! Properties of the recommendation, over generated scenarios.
 
 use concur::{Order, Scenario, System};
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_lab::{Comparison, Search, SearchError};
 use std::fmt::Write;
 

@@ -2,7 +2,7 @@
 
 use crate::verdicts::{assert_verdict_contains, parse_restricted};
 use concur::{Execution, Fanout, Network, Quorums, Scenario, System};
-use concur_core::Ordering;
+use concur_base::Ordering;
 use concur_lab::{Comparison, Conditions, Search, SearchResult, SearchSpace, build_load, rank_candidates};
 
 const THREE_REGIONS: &str = "clients = { virginia = 3, ohio = 2, ireland = 1 }\n";

@@ -7,7 +7,7 @@ use crate::system::group_spec::GroupSpec;
 use crate::system::registry::CUSTOM_KIND;
 use crate::validation::placement::{resolve_voters, spelling_of};
 use crate::{Finding, Keyspace, Level, Member, Namespace, Order, Quorums, Route, Severity, System, ValidationError};
-use concur_core::{Ordering, ReplicaSet};
+use concur_base::{Ordering, ReplicaSet};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{ClusterView, NamespaceSettings, NewNode, NodeView, QuorumChoice, RegionRule, STORE_KIND, Survival};
 use std::collections::{BTreeMap, BTreeSet};

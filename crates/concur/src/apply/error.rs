@@ -3,8 +3,8 @@
 use super::desired::DEFAULT_NAMESPACE;
 use super::{Risk, Subject};
 use crate::{Finding, Member, System, ValidationError};
-use concur_core::Remedy;
-use concur_core::internal::with_remedy;
+use concur_base::Remedy;
+use concur_base::helpers::with_remedy;
 use concur_directory::NodeView;
 use concur_directory::apply::PlanError;
 
@@ -29,7 +29,7 @@ pub enum Error {
     Conflict(String),
 }
 
-concur_core::debug_as_display!(Error);
+concur_base::debug_as_display!(Error);
 
 impl Error {
     /// The remedy that its message suggests.

@@ -134,7 +134,7 @@ fn layout_system(layout: &Layout, base: &System) -> Option<System> {
         system.observers = layout.observers.iter().map(|observer| observer.name.clone()).collect();
     }
     system.quorum_size = system.members.len();
-    if system.members.len() > concur_core::REPLICAS_MAX || system.members.iter().any(|member| member.region.is_empty()) {
+    if system.members.len() > concur_base::REPLICAS_MAX || system.members.iter().any(|member| member.region.is_empty()) {
         return None;
     }
 

@@ -3,7 +3,7 @@
 use super::page::{Page, milliseconds};
 use super::{Plan, Subject, WriteLatency};
 use crate::System;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_directory::apply::{ExpectedMove, Layout, MoveForecast, Replica, Tolerance};
 use std::collections::BTreeMap;
 use std::time::Duration;

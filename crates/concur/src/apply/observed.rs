@@ -2,7 +2,7 @@
 
 use super::{Error, desired};
 use crate::System;
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use concur_directory::ClusterView;
 use concur_directory::apply::Observation;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::moves::write_moves;
 use super::page::{Page, milliseconds};
 use super::{Action, Consent, Plan, PlannedChange, Restart, Step, Subject, WriteLatency};
 use crate::RoundTripSource;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_directory::apply::{Layout, Replica};
 use concur_directory::finding::quote_for_shell;
 use std::collections::{BTreeMap, BTreeSet};

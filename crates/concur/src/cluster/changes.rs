@@ -6,7 +6,7 @@ use crate::apply::{self, Consent, Observed, Plan, Step};
 use crate::cluster::member_lookup::first_running;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings};
 use crate::{Cluster, ClusterError, DecisionMaking, ReconfigureError, Refused, RunningMember, System};
-use concur_core::{Epoch, Wire};
+use concur_base::{Epoch, Wire};
 use concur_directory::apply::{Instruction, Rollout, StartRollout};
 use concur_directory::merge_listing;
 use concur_peers::{APPLY_LEVEL, Change, ChangeError, Configuration, Outcome};

@@ -2,7 +2,7 @@
 
 use crate::apply::{self, Risk};
 use crate::directory::AdminError;
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_directory::DirectoryError;
 use concur_node::handle::ReconfigureError;
 use concur_peers::ChangeError;
@@ -53,7 +53,7 @@ pub enum ClusterError {
     Reconfigure(#[from] ReconfigureError),
 }
 
-concur_core::debug_as_display!(ClusterError);
+concur_base::debug_as_display!(ClusterError);
 
 impl ClusterError {
     /// The remedy that its message suggests.

@@ -47,6 +47,6 @@ impl GroupObserver {
 
 fn view_without_copy() -> GroupView {
     let mut view = GroupView::default();
-    view.state = concur_core::MemberState::Removed;
+    view.state = concur_base::MemberState::Removed;
     view
 }

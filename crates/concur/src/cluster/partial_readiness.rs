@@ -2,7 +2,7 @@
 //! set once it has been reached.
 
 use crate::RunningMember;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_node::GroupView;
 
 /// The running voters of this namespace are not a quorum.

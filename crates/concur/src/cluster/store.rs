@@ -5,7 +5,7 @@ mod watch;
 
 use crate::RunningMember;
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, ErrorCause, GroupId, HistoryMismatch, Level, ReadOptions, ReadToken, Wire};
+use concur_base::{Confirmation, Epoch, ErrorCause, GroupId, HistoryMismatch, Level, ReadOptions, ReadToken, Wire};
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{Account, Answer, Command, Kv, LeaseId, Put, Query, Reply, Revision};
 use concur_kv_api::backend::{Batches, SingleStore, at_level, decode_answer, decode_reply};

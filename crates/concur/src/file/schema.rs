@@ -17,7 +17,7 @@ use crate::{
     Execution, Fanout, Keyspace, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, Route, System,
     Transport, Version,
 };
-use concur_core::Phase;
+use concur_base::Phase;
 use concur_directory::Survival;
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};

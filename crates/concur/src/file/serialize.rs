@@ -56,8 +56,8 @@ impl Serialize for TomlValue<'_> {
 mod tests {
     use crate::membership::{Configuration, Member, Role};
     use crate::{Limits, ReplicaId, Scenario, System};
-    use concur_core::Frontier;
-    use concur_core::{Epoch, GroupId};
+    use concur_base::Frontier;
+    use concur_base::{Epoch, GroupId};
     use serde_json::json;
 
     #[test]

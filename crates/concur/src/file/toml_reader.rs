@@ -12,7 +12,7 @@ use crate::validation;
 use crate::{
     Bandwidth, Finding, Keyspace, Link, Location, Member, Namespace, Prediction, Quorums, Region, Route, Scenario, System, ValidationError,
 };
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use concur_regions::closest_match;
 use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};

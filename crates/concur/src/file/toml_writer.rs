@@ -2,7 +2,7 @@
 
 use crate::file::schema::{self, Field, Key, Presence, Table, Value};
 use crate::{Design, FailureScenario, Keyspace, Link, Member, Namespace, Objective, Quorums, Region, Route, Scenario, System, Workload};
-use concur_core::{duration_to_string, parse_duration};
+use concur_base::{duration_to_string, parse_duration};
 use std::fmt::Write;
 use std::time::Duration;
 

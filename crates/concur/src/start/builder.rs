@@ -5,7 +5,7 @@ use crate::start::byte_machine::MachineContext;
 use crate::start::launch::LaunchOptions;
 use crate::system::registry::Registry;
 use crate::{RunError, System};
-use concur_core::{Protocol, StateMachine};
+use concur_base::{Protocol, StateMachine};
 use concur_typed::{JsonRoutes, Machine};
 #[cfg(feature = "serve")]
 use {

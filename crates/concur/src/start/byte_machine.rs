@@ -1,6 +1,6 @@
 //! The kinds of byte-level state machines, which may keep their state in files.
 
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_node::{GroupOptions, Kind, MACHINE_FILES_DIR};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn own_strategy_is_found_by_name_without_a_registry() {
-        use concur_core::{Strategy, Traits};
+        use concur_base::{Strategy, Traits};
 
         const BASE: Strategy = crate::DecisionMaking::RAFT.0;
         const OWN: Strategy = Strategy { traits: &Traits { name: "own", title: "Own", ..*BASE.traits }, ..BASE };

@@ -5,7 +5,7 @@ mod listed_node;
 mod own_node;
 
 use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
-use concur_core::{ErrorMessage, Remedy};
+use concur_base::{ErrorMessage, Remedy};
 use concur_node::start::{EnrolmentRecord, EnrolmentSecurity};
 use concur_node::{NodeConfig, NodeError, io};
 use concur_server::EnrolmentPlan;

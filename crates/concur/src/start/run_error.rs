@@ -2,8 +2,8 @@
 
 #[cfg(feature = "serve")]
 use concur_backup::OfflineError;
-use concur_core::Remedy;
-use concur_core::internal::with_remedy;
+use concur_base::Remedy;
+use concur_base::helpers::with_remedy;
 use concur_node::NodeError;
 
 /// The error for a system that cannot start, or a member that failed.
@@ -49,7 +49,7 @@ pub enum RunError {
     },
 }
 
-concur_core::debug_as_display!(RunError);
+concur_base::debug_as_display!(RunError);
 
 impl RunError {
     /// The remedy that its message suggests.

@@ -10,7 +10,7 @@ use crate::start::node_list::known_jurisdictions;
 use crate::start::standalone::listen_addresses;
 use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Finding, Member, PeerManagement, Registry, RunError, System, ValidationError};
-use concur_core::{GroupId, ReplicaId};
+use concur_base::{GroupId, ReplicaId};
 use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::ConfigureNode;
 use concur_node::handle::IN_FLIGHT_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 use crate::validation::placement::Placements;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
-use concur_core::{Level, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_base::{Level, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::{NamespaceSettings, Survival};
 use concur_regions::canonical_name;
 use std::time::Duration;

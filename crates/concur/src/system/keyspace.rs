@@ -1,7 +1,7 @@
 //! The description of a keyspace, which shards one set of keys over many stores.
 
 use crate::DecisionMaking;
-use concur_core::Level;
+use concur_base::Level;
 use concur_directory::Survival;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! Lower crates look names up through a `fn(&str) -> Option<Strategy>`, which cannot capture a value. The table therefore belongs to the
 //! process. It only grows, so a name never changes its meaning while a node or a simulation runs.
 
-use concur_core::Strategy;
+use concur_base::Strategy;
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, PoisonError, RwLock};
 

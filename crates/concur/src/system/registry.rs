@@ -5,7 +5,7 @@ use crate::start::byte_machine::{IsolatedKind, MachineContext};
 use crate::system::known_strategies::find_or_insert;
 #[cfg(feature = "serve")]
 use concur_backup::{RecoveryOptions, RecoveryReport};
-use concur_core::{Ordering, Protocol, StateMachine, Strategy};
+use concur_base::{Ordering, Protocol, StateMachine, Strategy};
 use concur_node::{GroupOptions, Kind, Kinds};
 use std::io::{Error, ErrorKind};
 use std::path::Path;

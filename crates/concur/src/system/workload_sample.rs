@@ -2,7 +2,7 @@
 
 use crate::Workload;
 use bytes::Bytes;
-use concur_core::{Footprint, Rng, StateMachine};
+use concur_base::{Footprint, Rng, StateMachine};
 use concur_typed::{Machine, Typed, encode_command};
 
 /// The number of sampled commands. All pairs are compared, which resolves a conflict rate of about 0.2%.

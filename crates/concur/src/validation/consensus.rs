@@ -3,7 +3,7 @@
 use super::format_members;
 use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Fanout, Finding, Namespace, Quorums, System};
-use concur_core::{Family, Phase, QuorumRule, QuorumSystem, ReplicaSet};
+use concur_base::{Family, Phase, QuorumRule, QuorumSystem, ReplicaSet};
 
 pub(super) fn check_groups(system: &System, findings: &mut Vec<Finding>) {
     let default = GroupCheck::new(system, system.default_group(), None);

@@ -1,8 +1,8 @@
 //! Diagnostics for a system's configuration. A *finding* is one error or warning: a code, a location, the problem, its consequence and a
 //! fix.
 
-use concur_core::Remedy;
-use concur_core::internal::with_remedy;
+use concur_base::Remedy;
+use concur_base::helpers::with_remedy;
 use serde::Serialize;
 use std::fmt;
 
@@ -53,7 +53,7 @@ pub struct ValidationError {
     pub findings: Vec<Finding>,
 }
 
-concur_core::debug_as_display!(ValidationError);
+concur_base::debug_as_display!(ValidationError);
 
 impl Finding {
     pub(crate) fn error(

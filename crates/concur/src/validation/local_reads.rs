@@ -2,7 +2,7 @@
 
 use crate::prediction::predict_group;
 use crate::{Execution, Finding, Namespace, NamespaceKind, Order, PeerManagement, Prediction, System};
-use concur_core::duration_to_string;
+use concur_base::duration_to_string;
 use concur_peers::LOCAL_READS_MS_MAX;
 use std::time::Duration;
 
@@ -101,6 +101,6 @@ fn predict_without_lease(system: &System, namespace: &Namespace) -> Prediction {
     group.execution = Execution::OnCommit;
 
     // Other rules report a group without voters or with too many members.
-    let can_predict = !group.voters.is_empty() && system.numbered_members().len() <= concur_core::REPLICAS_MAX;
+    let can_predict = !group.voters.is_empty() && system.numbered_members().len() <= concur_base::REPLICAS_MAX;
     if can_predict { predict_group(system, &group) } else { Prediction::default() }
 }

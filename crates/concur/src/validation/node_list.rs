@@ -9,8 +9,8 @@ use crate::system::node_address::{complete_client_address, complete_peer_address
 use crate::system::{LISTED_NODES_MAX, VOTERS_MAX};
 use crate::validation::placement::{PlacementKeys, Placements, resolve_voters, spelling_of};
 use crate::{DecisionMaking, Finding, Namespace, NamespaceKind, Network, PeerManagement, Quorums, System};
-use concur_core::internal::pluralise;
-use concur_core::{REPLICAS_MAX, ReplicaSet};
+use concur_base::helpers::pluralise;
+use concur_base::{REPLICAS_MAX, ReplicaSet};
 use concur_directory::Survival;
 use concur_regions::closest_match;
 

@@ -2,7 +2,7 @@
 
 use super::{VOTERS_MAX, check_jurisdiction};
 use crate::{Finding, System};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 
 const OBSERVERS_MAX: usize = 32;
 

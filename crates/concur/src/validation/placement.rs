@@ -5,7 +5,7 @@
 
 use crate::system::VOTERS_MAX;
 use crate::{Member, Namespace, Route, System};
-use concur_core::{Phase, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_base::{Phase, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::{Command, Directory, FailureDomains, NamespaceSpec, Placement, RegionRule, Survival};
 use concur_regions::canonical_name;
 use std::cell::RefCell;

@@ -2,8 +2,8 @@
 
 use crate::validation::placement::{PlacementKeys, Placements, spread_voters};
 use crate::{DecisionMaking, Finding, Quorums, System};
-use concur_core::ReplicaSet;
-use concur_core::internal::pluralise;
+use concur_base::ReplicaSet;
+use concur_base::helpers::pluralise;
 use concur_directory::{FailureDomains, Survival};
 use std::collections::BTreeMap;
 

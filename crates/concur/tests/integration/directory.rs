@@ -78,7 +78,7 @@ async fn namespace_is_created_moved_and_removed() {
         .unwrap();
     wait_for(async || first.store("orders").is_none().then_some(())).await;
     let view = observer.next().await.unwrap();
-    assert!(view.state == concur_core::MemberState::Removed && view.leader.is_none() && view.configuration.members.is_empty());
+    assert!(view.state == concur_base::MemberState::Removed && view.leader.is_none() && view.configuration.members.is_empty());
     assert_eq!(wait_for(async || last.store("orders")).await.get("key").await.unwrap().unwrap().value, "value");
 
     directory.send(DirectoryRequest::remove_namespace("orders", false)).await.unwrap();

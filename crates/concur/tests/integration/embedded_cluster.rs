@@ -8,7 +8,7 @@ use concur::{
     ApplyContext, Change, ClientError, Corrupt, Fanout, Footprint, Kv, Level, Limits, Member, Namespace, Network, Order, RunningMember,
     StateMachine, System, Transport,
 };
-use concur_core::Consistency;
+use concur_base::Consistency;
 use concur_node::handle::ServiceRequests;
 use concur_testkit::TIMEOUT;
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use crate::started::wait_until_started;
 use concur::membership::Change;
 use concur::{Corrupt, Footprint, GroupObserver, GroupView, Level, Network, Refused, StopReason, System};
-use concur_core::StateLost;
+use concur_base::StateLost;
 use concur_kv::Kv;
 use concur_testkit::TIMEOUT;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 //!
 //! Internal: only the items re-exported by the public crates, such as `concur`, are stable.
 //!
-//! To add a protocol, implement [`concur_core::Protocol`] in a new module and add one line to the `registry!` list below. Everything else
+//! To add a protocol, implement [`concur_base::Protocol`] in a new module and add one line to the `registry!` list below. Everything else
 //! (configuration keys, the command line, the simulator, the benchmarks, the tables in the docs) iterates over [`registry`] or calls
 //! [`find`]. The same line generates the constants of [`DecisionMaking`] and the family enums, such as [`Leadership`].
 //! Brackets add the protocol's variant with direct votes, with its constant and its title.

@@ -1,6 +1,6 @@
 //! The protocol registry: a macro that generates enums, constants and registry entries from the list of protocols.
 
-use concur_core::Strategy;
+use concur_base::Strategy;
 use std::fmt;
 
 /// A protocol: one of the constants, one found by name ([`find`](crate::find)), or one from another crate.
@@ -44,9 +44,9 @@ macro_rules! registry {
 
             impl $family {
                 /// The protocol's registry entry.
-                pub const fn strategy(self) -> concur_core::Strategy {
+                pub const fn strategy(self) -> concur_base::Strategy {
                     match self {
-                        $(Self::$variant => concur_core::Strategy::of::<$folder::$protocol>()),+
+                        $(Self::$variant => concur_base::Strategy::of::<$folder::$protocol>()),+
                     }
                 }
             }
@@ -64,8 +64,8 @@ macro_rules! registry {
                 pub const $constant: Self = Self($family::$variant.strategy());
                 $(
                     #[doc = concat!($title, ": a follower counts the votes for its own writes.")]
-                    pub const $direct: Self = Self(concur_core::Strategy {
-                        traits: &concur_core::Traits {
+                    pub const $direct: Self = Self(concur_base::Strategy {
+                        traits: &concur_base::Traits {
                             name: concat!(stringify!($folder), "-direct"),
                             title: $title,
                             delays: "2 at the leader, 2 or 3 elsewhere",
@@ -80,19 +80,19 @@ macro_rules! registry {
         }
 
         /// Every protocol, in registry order.
-        pub fn registry() -> &'static [concur_core::Strategy] {
-            const ALL: &[concur_core::Strategy] = &[$($(concur_core::Strategy::of::<$folder::$protocol>()),+),+];
+        pub fn registry() -> &'static [concur_base::Strategy] {
+            const ALL: &[concur_base::Strategy] = &[$($(concur_base::Strategy::of::<$folder::$protocol>()),+),+];
             ALL
         }
 
         /// Every strategy that has a name: the protocols, each followed by its variant with direct votes if it has one.
-        pub fn all_strategies() -> &'static [concur_core::Strategy] {
-            const ALL: &[concur_core::Strategy] = &[$($(DecisionMaking::$constant.0 $(, DecisionMaking::$direct.0)?),+),+];
+        pub fn all_strategies() -> &'static [concur_base::Strategy] {
+            const ALL: &[concur_base::Strategy] = &[$($(DecisionMaking::$constant.0 $(, DecisionMaking::$direct.0)?),+),+];
             ALL
         }
 
         /// The strategy called `name`.
-        pub fn find(name: &str) -> Option<concur_core::Strategy> {
+        pub fn find(name: &str) -> Option<concur_base::Strategy> {
             all_strategies().iter().copied().find(|strategy| strategy.traits.name == name)
         }
 

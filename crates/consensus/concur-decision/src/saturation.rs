@@ -7,7 +7,7 @@
 //! [`LinkDelays`] has the delays that the nodes measure. It omits distance and the network's own buffers, and lags behind a burst, so large
 //! values also wait while it reports nothing.
 
-use concur_core::{Context, Instance, LaneId, LinkDelays, Protocol, Time};
+use concur_base::{Context, Instance, LaneId, LinkDelays, Protocol, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The timeouts that protocols with an elected role share: when a replica campaigns, and when a leader steps down.
 
-use concur_core::{Context, Phase, Protocol, ReplicaId, ReplicaSet, Time};
+use concur_base::{Context, Phase, Protocol, ReplicaId, ReplicaSet, Time};
 use std::time::Duration;
 
 pub(crate) const STEPPED_DOWN: &str = "stepped down without a quorum";

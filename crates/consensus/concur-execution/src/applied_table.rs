@@ -15,8 +15,8 @@ use crate::digest_comparison::DigestComparison;
 use crate::reconciliation::{CapturedEntries, Reconciliation, ReplayEntry};
 use crate::reply_cache::{ReplyCache, ReplyLimits};
 use bytes::Bytes;
-use concur_core::wire::encode_to_bytes;
-use concur_core::{
+use concur_base::wire::encode_to_bytes;
+use concur_base::{
     BatchId, BootCount, Change, Corrupt, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Footprint, Malformed, RangeSet, Reader, ReplicaId,
     SessionId, Span, Wire, wire_struct,
 };
@@ -486,7 +486,7 @@ impl AppliedTable {
                 value.put(&mut bytes);
             }
         }
-        concur_core::internal::fnv1a(bytes)
+        concur_base::helpers::fnv1a(bytes)
     }
 }
 
@@ -516,7 +516,7 @@ mod tests {
     #[test]
     fn session_evicts_the_same_replies_in_any_order() {
         for seed in 0..200 {
-            let mut rng = concur_core::Rng::new(seed);
+            let mut rng = concur_base::Rng::new(seed);
             let mut commands: Vec<_> =
                 (0..12).map(|number| (position_at(number, rng.between(0, number)), rng.between(0, 2500) as usize)).collect();
             let [first, second] = [(); 2].map(|()| {

@@ -3,7 +3,7 @@
 //! The reports and the verdict are replicated. The [own report](DigestComparison::own_report) describes one copy of the state instead, and
 //! is stored with it. A diverged state therefore stays marked after a restart, and in a copy of its data directory.
 
-use concur_core::{BatchId, Epoch, GroupId, ReplicaId, ReplicaSet, wire_enum, wire_struct};
+use concur_base::{BatchId, Epoch, GroupId, ReplicaId, ReplicaSet, wire_enum, wire_struct};
 use std::collections::BTreeMap;
 
 /// The upper half of a [layered version](Digest::layered_version).
@@ -25,9 +25,9 @@ pub struct DigestComparison {
 /// A state machine's digest. Only digests of one version are comparable, unless both are [layered](Self::layered_version).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
-    /// See [`StateMachine::digest_version`](concur_core::StateMachine::digest_version).
+    /// See [`StateMachine::digest_version`](concur_base::StateMachine::digest_version).
     pub version: u32,
-    /// See [`StateMachine::digest`](concur_core::StateMachine::digest).
+    /// See [`StateMachine::digest`](concur_base::StateMachine::digest).
     pub hash: u64,
 }
 
@@ -171,7 +171,7 @@ impl DigestReport {
 mod tests {
     use super::Trust::{Copied, Diverged, Trusted};
     use super::*;
-    use concur_core::BootCount;
+    use concur_base::BootCount;
 
     /// Runs a round among three voters and any observers, as member 0 sees it. A report is a version, a hash and a trust.
     fn run_round(previous: Option<DigestComparison>, reports: &[(u32, u64, Trust)]) -> DigestComparison {

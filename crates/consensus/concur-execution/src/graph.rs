@@ -29,7 +29,7 @@
 
 mod forced_order;
 
-use concur_core::{Footprint, Frontier, Instance, LaneId, Value};
+use concur_base::{Footprint, Frontier, Instance, LaneId, Value};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of undecided instances requested at once per lane.
@@ -433,7 +433,7 @@ fn subsumes(other: &Footprint, footprint: &Footprint) -> bool {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use concur_core::{Batch, BatchId, BootCount, Epoch, ReconfigEntry, ReplicaId, Rng, Span};
+    use concur_base::{Batch, BatchId, BootCount, Epoch, ReconfigEntry, ReplicaId, Rng, Span};
 
     fn instance_at(lane: u8, number: u64) -> Instance {
         Instance { lane: LaneId(lane), number }

@@ -5,7 +5,7 @@
 //! everything committed since replayed on top. So no member has to guess, and no acknowledged command is lost.
 
 use bytes::Bytes;
-use concur_core::{BatchId, wire_enum, wire_struct};
+use concur_base::{BatchId, wire_enum, wire_struct};
 
 /// If more bytes than this are applied before the captured state arrives, the capture is abandoned and repeated.
 const REPLAY_BYTES_MAX: u64 = 16 << 20;

@@ -1,7 +1,7 @@
 //! `ReplyCache` holds the replies that a session's client may request again, and tracks their size.
 
 use bytes::Bytes;
-use concur_core::{Malformed, Reader, Wire};
+use concur_base::{Malformed, Reader, Wire};
 use std::collections::BTreeMap;
 
 /// The size that a reply counts besides its bytes.

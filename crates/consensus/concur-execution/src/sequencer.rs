@@ -2,7 +2,7 @@
 
 use crate::{DependencyGraph, SlotSequencer};
 use bytes::Bytes;
-use concur_core::{Frontier, Instance, Mark, Ordering, Run, Value};
+use concur_base::{Frontier, Instance, Mark, Ordering, Run, Value};
 
 /// Turns decisions into a single apply order.
 #[derive(Debug, Clone)]

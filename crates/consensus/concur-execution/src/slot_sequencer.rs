@@ -1,7 +1,7 @@
 //! Slot order: decided slots are applied by number, without gaps.
 
 use bytes::Bytes;
-use concur_core::{Epoch, Frontier, Instance, Lane, Mark, Run, Value};
+use concur_base::{Epoch, Frontier, Instance, Lane, Mark, Run, Value};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The size of the dense window that starts at the first unapplied slot. A replica that returns after a long absence learns new slots long
@@ -137,7 +137,7 @@ impl SlotSequencer {
     /// Advances to the position of an installed snapshot. A snapshot older than the applied state is ignored; one from a later epoch resets
     /// the sequencer.
     pub fn install_snapshot(&mut self, mark: &Mark<Bytes>) {
-        let applied_below = mark.frontier.below(concur_core::LaneId(0));
+        let applied_below = mark.frontier.below(concur_base::LaneId(0));
         if mark.frontier.epoch > self.epoch {
             let (window, overflow_decisions) = (VecDeque::new(), BTreeMap::new());
             *self = Self { epoch: mark.frontier.epoch, applied_below, window, overflow_decisions, last_order: None, waiting_count: 0 };
@@ -163,7 +163,7 @@ impl SlotSequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{BatchId, BootCount, LaneId, ReconfigEntry, ReplicaId};
+    use concur_base::{BatchId, BootCount, LaneId, ReconfigEntry, ReplicaId};
 
     fn value(number: u64) -> Value {
         let id = BatchId { origin: ReplicaId(0), boot: BootCount(1), number };

@@ -1,7 +1,7 @@
 //! The stamp that describes how fresh a reply is.
 
-pub use concur_core::{Consistency, Level};
-use concur_core::{Epoch, ReplicaId};
+pub use concur_base::{Consistency, Level};
+use concur_base::{Epoch, ReplicaId};
 
 /// Describes how fresh a reply is: its read level and the state that it was served from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

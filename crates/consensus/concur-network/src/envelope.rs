@@ -1,8 +1,8 @@
 //! The messages between replicas of one group: protocol messages, and the protocol-independent messages of the replica layer.
 
 use bytes::Bytes;
-use concur_core::wire::encode_with_capacity;
-use concur_core::{
+use concur_base::wire::encode_with_capacity;
+use concur_base::{
     BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, PieceSink, Pieces, ReadId, Reader, Run,
     Value, Wire, wire_enum, wire_struct,
 };
@@ -33,7 +33,7 @@ pub enum Body {
         /// The batch.
         id: BatchId,
         /// The leader, if the sender knows it.
-        leader: Option<concur_core::ReplicaId>,
+        leader: Option<concur_base::ReplicaId>,
         /// Whether the sender rejected the batch because of overload.
         is_busy: bool,
     },
@@ -153,7 +153,7 @@ pub enum Body {
     /// The sender is the leader, or can reach it.
     LeaderReport {
         /// The leader.
-        leader: concur_core::ReplicaId,
+        leader: concur_base::ReplicaId,
     },
     /// A value whose origin cannot reach the leader. The receiver passes it on if it comes from its origin, and otherwise proposes it.
     Relay {
@@ -177,7 +177,7 @@ pub enum Body {
     /// The sender's state has diverged, so the receiver must request its snapshot from another member. Needs feature level 5.
     SnapshotRedirect {
         /// That member.
-        source: concur_core::ReplicaId,
+        source: concur_base::ReplicaId,
     },
     /// An idle group falls asleep or wakes. Needs feature level 6.
     Sleep(SleepMessage),
@@ -193,7 +193,7 @@ pub enum SleepMessage {
         /// The position that the receiver must share.
         position: IdlePosition,
         /// The members that the sender hears, including itself.
-        members: concur_core::ReplicaSet,
+        members: concur_base::ReplicaSet,
     },
     /// The sender sleeps.
     Accept {
@@ -213,7 +213,7 @@ pub struct IdlePosition {
     /// Its applied frontier.
     pub frontier: Frontier,
     /// The leader that its protocol knows.
-    pub leader: Option<concur_core::ReplicaId>,
+    pub leader: Option<concur_base::ReplicaId>,
 }
 
 /// How fast a voter's disk and links are.

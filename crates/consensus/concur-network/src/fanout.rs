@@ -1,6 +1,6 @@
 //! The fan-out policy for messages that need a quorum: broadcast or thrifty.
 
-use concur_core::{CommitPath, Ordering, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{CommitPath, Ordering, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
 use std::fmt;
 
 /// The fan-out policy: which voters receive a message that needs a quorum.

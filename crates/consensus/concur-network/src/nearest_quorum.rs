@@ -1,6 +1,6 @@
 //! The selection of the quorum with the shortest round trip.
 
-use concur_core::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use std::time::Duration;
 
 /// A quorum, and the round trip to its most distant voter.
@@ -46,7 +46,7 @@ impl NearestQuorum {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::QuorumRule;
+    use concur_base::QuorumRule;
 
     /// The selection of replica 0. A round trip of 0 marks a voter that is down.
     fn select(quorums: &QuorumSystem, current: &[u8], round_trips_ms: [u64; 5]) -> Option<Vec<u8>> {

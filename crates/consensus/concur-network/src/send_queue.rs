@@ -7,7 +7,7 @@
 
 use crate::Envelope;
 use bytes::Bytes;
-use concur_core::{Pieces, Tail, Time};
+use concur_base::{Pieces, Tail, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -191,7 +191,7 @@ impl ClassQueue {
 mod tests {
     use super::*;
     use crate::{Body, SnapshotChunk};
-    use concur_core::{Epoch, GroupId};
+    use concur_base::{Epoch, GroupId};
 
     fn data(length: usize) -> Bytes {
         vec![0; length].into()

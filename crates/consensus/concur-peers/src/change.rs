@@ -7,7 +7,7 @@ use crate::configuration::{
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
 use crate::residency::EXCLUSION_PREFIX;
 use crate::{Configuration, Member, Role};
-use concur_core::{Epoch, Phase, REPLICAS_MAX, Remedy, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
+use concur_base::{Epoch, Phase, REPLICAS_MAX, Remedy, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
 
 /// A change from one configuration to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -259,7 +259,7 @@ pub enum ChangeError {
     NotIn,
 }
 
-concur_core::debug_as_display!(ChangeError);
+concur_base::debug_as_display!(ChangeError);
 
 impl ChangeError {
     /// The remedy that its message suggests.

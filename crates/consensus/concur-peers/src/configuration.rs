@@ -1,7 +1,7 @@
 //! The configuration of one epoch: members, weights, quorums and strategy.
 
 use crate::first_strategies::DIRECTORY_STRATEGY;
-use concur_core::{Epoch, Malformed, QuorumRule, QuorumSystem, REPLICAS_MAX, Reader, ReplicaId, ReplicaSet, Strategy, Wire, wire_enum};
+use concur_base::{Epoch, Malformed, QuorumRule, QuorumSystem, REPLICAS_MAX, Reader, ReplicaId, ReplicaSet, Strategy, Wire, wire_enum};
 
 /// The longest name, address, region or strategy, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 1024;
@@ -82,7 +82,7 @@ pub const TRANSACTION_LEVEL: u32 = 5;
 /// The first feature level at which an epoch may be provisional, and the directory records what a restore has not brought back.
 pub const RESTORE_LEVEL: u32 = 6;
 
-/// The first feature level at which protocols may use [`Shortcuts`](concur_core::Shortcuts), and every member knows the strategies with
+/// The first feature level at which protocols may use [`Shortcuts`](concur_base::Shortcuts), and every member knows the strategies with
 /// direct votes.
 pub const SHORTCUT_LEVEL: u32 = 6;
 
@@ -305,7 +305,7 @@ impl Configuration {
             return 0;
         }
         let bytes = name.bytes().chain(self.epoch.0.to_le_bytes()).chain(self.cluster_id.to_le_bytes());
-        concur_core::internal::fnv1a(bytes).max(1)
+        concur_base::helpers::fnv1a(bytes).max(1)
     }
 
     /// The first configuration of the directory, if this group has founded it.

@@ -7,7 +7,7 @@
 //! A namespace whose name may have been used before begins in a provisional epoch too. It continues nothing, so its history stays 0.
 
 use crate::configuration::Configuration;
-use concur_core::Epoch;
+use concur_base::Epoch;
 
 /// How far a history begins above the last known epoch and term. The clock must cover it in less time than a restore takes, or one
 /// history would run ahead of the next.

@@ -1,7 +1,7 @@
 //! Checks that a configuration's custom quorums suit its voters and its strategy. `System::validate` makes the same checks for a file.
 
 use crate::{ChangeError, Configuration, REGION_QUORUM_LEVEL};
-use concur_core::{Family, Phase, QuorumRule, Strategy};
+use concur_base::{Family, Phase, QuorumRule, Strategy};
 
 impl Configuration {
     /// Checks the custom quorum sizes or the quorums by region, if there are any, against the voters.

@@ -1,6 +1,6 @@
 //! Tests of configuration changes: their results and their rejections.
 
-use concur_core::{Epoch, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Wire};
+use concur_base::{Epoch, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Role};
 
 fn three_voters() -> Configuration {

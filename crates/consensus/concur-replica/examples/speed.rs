@@ -3,7 +3,7 @@
 //! `cargo run --release -p concur-replica --example speed`
 
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use concur_replica::*;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

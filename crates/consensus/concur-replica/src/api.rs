@@ -1,7 +1,7 @@
 //! The interface between a replica and its driver, as plain data.
 
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     BatchId, BootCount, Change, Config, EncodedEntries, EntriesEncoder, Epoch, Footprint, Frontier, Health, Inspection, Instance, Mark,
     Ordering, ReplicaId, ReplicaSet, Run, SessionId, Strategy, Tail, Ticket, Value,
 };
@@ -12,7 +12,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use concur_core::MemberState;
+pub use concur_base::MemberState;
 
 /// The trace note for a snapshot that this replica cannot load.
 pub const MALFORMED_SNAPSHOT_NOTE: &str = "malformed snapshot dropped";
@@ -244,9 +244,9 @@ pub enum Event {
     /// no grant, so the driver repeats it until the epoch has ended.
     TieBreak {
         /// The epoch.
-        epoch: concur_core::Epoch,
+        epoch: concur_base::Epoch,
         /// The [arbiter](Configuration::arbiter).
-        arbiter: concur_core::Epoch,
+        arbiter: concur_base::Epoch,
         /// The two voters.
         pair: ReplicaSet,
     },
@@ -416,7 +416,7 @@ pub enum Refused {
     TooLarge,
 }
 
-concur_core::debug_as_display!(Refused);
+concur_base::debug_as_display!(Refused);
 
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -525,7 +525,7 @@ impl SnapshotCollector {
 
     /// Returns the write batch that stores the installed snapshot.
     pub fn into_write_batch(&mut self, snapshot: InstalledSnapshot) -> WriteBatch {
-        concur_core::check_invariant!(self.0.len() == snapshot.entry_count, "every chunk of the snapshot was collected");
+        concur_base::check_invariant!(self.0.len() == snapshot.entry_count, "every chunk of the snapshot was collected");
         let changes = std::mem::take(&mut self.0).into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
         WriteBatch { changes, mark: snapshot.mark, is_urgent: true, is_full_state: true }
     }
@@ -579,7 +579,7 @@ pub struct Output {
     /// must report.
     pub configuration: Option<Arc<Configuration>>,
     /// Set by a driver that uses [`drain_records`](Self::drain_records) and [`drain_sends`](Self::drain_sends). Large payloads are then
-    /// shared instead of copied, and `records` and `sends` have only the first of their [`Pieces`](concur_core::Pieces).
+    /// shared instead of copied, and `records` and `sends` have only the first of their [`Pieces`](concur_base::Pieces).
     pub accepts_pieces: bool,
     /// The other pieces of records, by their ascending indices in `records`.
     pub record_tails: Vec<(usize, Tail)>,
@@ -691,7 +691,7 @@ pub struct Divergence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tie {
     /// The epoch.
-    pub epoch: concur_core::Epoch,
+    pub epoch: concur_base::Epoch,
     /// The number of election timeouts since its last contact with a leader, up to twelve.
     pub election_count: u32,
     /// The voters that it hears, including itself.

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::stored_state::{CONFIGURATION_KEY, MACHINE_PREFIX, MARK_KEY, REPLICA_PREFIX, with_prefix};
 use bytes::Bytes;
-use concur_core::{EpochContext, StateMachine, Wire};
+use concur_base::{EpochContext, StateMachine, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer, Stamp};
 
 /// The state that results from the applied decisions.

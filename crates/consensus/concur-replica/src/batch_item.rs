@@ -1,7 +1,7 @@
 //! The items of a batch: client commands, and the replica's own entries for sessions, group time, ordering, reconciliation and digests.
 
 use bytes::Bytes;
-use concur_core::{BatchId, Frontier, Malformed, Reader, SessionId, Wire, wire_enum};
+use concur_base::{BatchId, Frontier, Malformed, Reader, SessionId, Wire, wire_enum};
 use concur_execution::{CapturedEntries, DigestReport, SessionPosition};
 
 /// One item of a batch.

@@ -6,7 +6,7 @@
 
 use crate::api::{Output, ResourceLoad};
 use crate::context::{Context, to_millis};
-use concur_core::{LinkDelays, Phase, ReplicaId, ReplicaSet, Time};
+use concur_base::{LinkDelays, Phase, ReplicaId, ReplicaSet, Time};
 use concur_network::Body;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::api::{Divergence, MemberState, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
 use crate::network_delay::NetworkDelay;
 use crate::residency::Residency;
-use concur_core::{BatchId, Epoch, Inspection, LinkDelays, Pieces, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
+use concur_base::{BatchId, Epoch, Inspection, LinkDelays, Pieces, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
 use concur_network::{Body, Envelope};
 use concur_peers::{Configuration, Role};
 use std::time::Duration;

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
-use concur_core::{BatchId, Epoch, GroupId, ReplicaId, StateMachine, Time};
+use concur_base::{BatchId, Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_execution::{AppliedTable, Digest, DigestComparison, DigestReport};
 
 /// The first feature level at which members compare digests.

@@ -3,7 +3,7 @@
 use crate::batch_item::Item;
 use crate::stored_state::ReplicaMetadata;
 use bytes::Bytes;
-use concur_core::{Corrupt, Malformed, Reader, Wire};
+use concur_base::{Corrupt, Malformed, Reader, Wire};
 
 /// An item of a batch.
 #[derive(Debug)]

@@ -36,7 +36,7 @@ use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::storage::Storage;
-use concur_core::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Epoch, ReplicaId, ReplicaSet, StateMachine, Time};
+use concur_base::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Epoch, ReplicaId, ReplicaSet, StateMachine, Time};
 use concur_execution::{AppliedTable, ReplayEntry};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use crate::api::{Event, Output, Refused};
 use crate::context::Context;
-use concur_core::Ticket;
+use concur_base::Ticket;
 use std::collections::VecDeque;
 
 /// The events that no step has handled yet.

@@ -46,7 +46,7 @@
 //! The components share `context` (the settings, the clock and the `lifecycle` state) and `applied_state` (the state machine and its
 //! position). The code in `replica` coordinates several components, for example at an epoch change.
 //!
-//! A *reconfiguration entry* ([`ReconfigEntry`](concur_core::ReconfigEntry)) changes the membership: it is committed like any other value,
+//! A *reconfiguration entry* ([`ReconfigEntry`](concur_base::ReconfigEntry)) changes the membership: it is committed like any other value,
 //! ends the epoch, and carries the next configuration. Protocols do not interpret it.
 //!
 //! Sockets, disks, threads, configuration files and frontends belong to other crates.

@@ -11,7 +11,7 @@
 //! ```
 
 use bytes::Bytes;
-use concur_core::{AnyProtocol, Mark, Pieces, Time};
+use concur_base::{AnyProtocol, Mark, Pieces, Time};
 
 /// The lifecycle state of a replica.
 pub(crate) enum Lifecycle {

@@ -7,7 +7,7 @@ use crate::api::{Output, Refused, RequestId};
 use crate::batch_item::Item;
 use crate::context::{Context, RETRY_DELAY_MIN};
 use bytes::Bytes;
-use concur_core::{Footprint, KeyLocks, RESERVATION_DELAY, Time, Wire};
+use concur_base::{Footprint, KeyLocks, RESERVATION_DELAY, Time, Wire};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 
 use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
 use bytes::Bytes;
-use concur_core::internal::CollectMap;
-use concur_core::{Config, Corrupt, Epoch, Frontier, Ordering, ReplicaId, Rng, StateMachine, StoredState, Time};
+use concur_base::helpers::CollectMap;
+use concur_base::{Config, Corrupt, Epoch, Frontier, Ordering, ReplicaId, Rng, StateMachine, StoredState, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! overlap at no cost. While the members are, smaller batches would only add to their work. The spacing therefore grows with the members'
 //! share of the latency, so a pipeline that begins to load them throttles itself.
 
-use concur_core::{Config, Phase, ReplicaId, ReplicaSet, Time};
+use concur_base::{Config, Phase, ReplicaId, ReplicaSet, Time};
 use std::time::Duration;
 
 /// A shorter round trip is that of one machine or one zone, where batching gains more.
@@ -54,7 +54,7 @@ impl NetworkDelay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Epoch, GroupId, QuorumSystem};
+    use concur_base::{Epoch, GroupId, QuorumSystem};
 
     #[test]
     fn spacing_grows_with_the_members_share_of_the_latency() {

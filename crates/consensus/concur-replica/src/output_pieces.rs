@@ -1,7 +1,7 @@
 //! How an [`Output`] carries records and messages that are in [`Pieces`]: its lists have the first pieces, and the tails lie beside them.
 
 use crate::api::{OutgoingMessage, Output};
-use concur_core::{Pieces, ReplicaSet, Tail};
+use concur_base::{Pieces, ReplicaSet, Tail};
 
 impl Output {
     /// Takes the records, oldest first.
@@ -63,7 +63,7 @@ fn with_tails<T>(items: &mut Vec<T>, tails: &mut Vec<(usize, Tail)>) -> impl Ite
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use concur_core::{ReplicaId, Wire};
+    use concur_base::{ReplicaId, Wire};
 
     #[test]
     fn only_a_driver_that_accepts_pieces_gets_them() {

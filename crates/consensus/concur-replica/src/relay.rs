@@ -17,7 +17,7 @@ use crate::api::{Output, RelayRoute};
 use crate::context::Context;
 use crate::replication::Replication;
 use bytes::Bytes;
-use concur_core::{AnyInput, Frontier, Instance, Mark, Ordering, ReplicaId, ReplicaSet, Time, Value};
+use concur_base::{AnyInput, Frontier, Instance, Mark, Ordering, ReplicaId, ReplicaSet, Time, Value};
 use concur_execution::Sequencer;
 use concur_network::{Body, FeedEntry};
 

@@ -12,7 +12,7 @@
 
 use crate::api::{PeerIdentity, RegionFault, Settings};
 use crate::context::Context;
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_peers::{Configuration, Member, is_region_allowed};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@ use crate::batch_item::Item;
 use crate::context::Context;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
-use concur_core::Time;
+use concur_base::Time;
 use concur_execution::{AppliedTable, ReplyLimits};
 
 /// The feature level from which every member evicts sessions and replies.

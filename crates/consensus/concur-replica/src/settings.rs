@@ -2,8 +2,8 @@
 
 use crate::Settings;
 use bytes::Bytes;
-use concur_core::StartContext;
-use concur_core::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Shortcuts, Strategy, Time};
+use concur_base::StartContext;
+use concur_base::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Shortcuts, Strategy, Time};
 use concur_peers::{Configuration, SHORTCUT_LEVEL};
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@
 
 use crate::api::Output;
 use crate::context::Context;
-use concur_core::{Phase, ReplicaId, ReplicaSet, Time};
+use concur_base::{Phase, ReplicaId, ReplicaSet, Time};
 use concur_network::{Body, IdlePosition, SleepMessage};
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use crate::api::{Output, SlowResource};
 use crate::congestion::Congestion;
 use crate::context::{Context, to_millis};
 use crate::proposer::congestion_window::HOLD_TIME;
-use concur_core::{ReplicaId, ReplicaSet, Time};
+use concur_base::{ReplicaId, ReplicaSet, Time};
 use concur_network::{Body, MemberSpeed};
 use std::collections::BTreeMap;
 use std::time::Duration;

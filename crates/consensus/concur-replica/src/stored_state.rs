@@ -1,7 +1,7 @@
 //! The key layout of a replica's stored state, as held by the storage engine and carried in snapshots.
 
 use bytes::{Buf, Bytes, BytesMut};
-use concur_core::{Change, Corrupt, Mark, StoredState, Wire};
+use concur_base::{Change, Corrupt, Mark, StoredState, Wire};
 use concur_execution::{AppliedTable, DigestComparison};
 use concur_peers::Configuration;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Etcd, RequestContext, errors, rejection_status};
 use crate::metrics::Call;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv_grpc::planned_members_message;
 use concur_kv_service::Member;
 use concur_node::handle::Level;

@@ -1,7 +1,7 @@
 //! The Election service. One candidate per name is the leader, and the next takes over when it resigns or its lease ends.
 
 use bytes::Bytes;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_kv::{DeleteRange, LeaseId, Op, Revision, Txn};
 use concur_proto::cause::CauseMetadata;
 use concur_proto::etcdserverpb::ResponseHeader;

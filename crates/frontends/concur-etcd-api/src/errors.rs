@@ -2,7 +2,7 @@
 //!
 //! The table matches etcd 3.7.3. Conversions that only one service needs are in that service's module.
 
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_http::overload::{OverloadCause, overload_status};
 pub(crate) use concur_kv_grpc::{kv_error_status, oversized_status, rejection_status, token_rejection_status};
 use concur_kv_service::StoreRequestError;

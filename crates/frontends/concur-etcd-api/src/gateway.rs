@@ -38,7 +38,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::LargeRange;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
 use concur_http::scheduling::{mark_bulk, request_task, response_budget};
 use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, copy_metadata, text_response};

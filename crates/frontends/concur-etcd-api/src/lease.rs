@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_kv::{Answer, Command, LeaseId, Query, Reply};
 use concur_node::random::random_id;
 use concur_proto::cause::CauseMetadata;

@@ -71,7 +71,7 @@ pub(crate) use watch::serve_watch;
 use crate::metrics::Metrics;
 use answer_budget::{ANSWER_BUDGET, Reservation};
 use bytes::Bytes;
-use concur_core::{ErrorCause, Footprint, GroupId, Wire};
+use concur_base::{ErrorCause, Footprint, GroupId, Wire};
 use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
 use concur_http::scheduling::connection_id;
 use concur_kv::keyspace::{ForeignKey, ShardAssignment};
@@ -217,7 +217,7 @@ impl Etcd {
         &self,
         command: Command,
         context: &RequestContext,
-        map: impl FnOnce(Reply, concur_core::Epoch) -> T + Send,
+        map: impl FnOnce(Reply, concur_base::Epoch) -> T + Send,
     ) -> impl Future<Output = Result<T, Status>> + Send {
         // Encode eagerly, so that the future of every call stays small.
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));

@@ -6,7 +6,7 @@ use crate::metrics::Call;
 use crate::wait_queue::{RETRY_DELAY, open_watch, watch_changes};
 use crate::waiting_client::{WaitingClient, spawn_cleanup};
 use crate::{Etcd, RequestContext, kv_error_status, per_key, rejection_status, unexpected_reply};
-use concur_core::{ErrorCause, Footprint};
+use concur_base::{ErrorCause, Footprint};
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
 use concur_kv_service::watch::WatchSpec;

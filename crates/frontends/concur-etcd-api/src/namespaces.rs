@@ -10,7 +10,7 @@ use crate::private_metrics::with_caller_monitor;
 use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, refuse_unknown_header, unary};
 use bytes::Bytes;
 use concur_access::{AccessControl, NamespaceCache};
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
 };

@@ -3,7 +3,7 @@
 //! A key-value or lease call proposes at most one command that succeeds, and reports a failure after it as `Unknown`. Other calls, such as
 //! a lock's, may fail after a first write, so only their rejection before they start is marked.
 
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_proto::metadata::{ERROR_CAUSE, NOT_APPLIED};
 use http::{HeaderMap, HeaderValue};
 use tonic::{Code, Status};

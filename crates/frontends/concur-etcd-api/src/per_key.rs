@@ -7,7 +7,7 @@
 //! The header of a response has the highest revision of the keys that it wrote or returns.
 
 use super::{Etcd, RequestContext, kv_error_status, rejection_status, unexpected_reply};
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Answer, Op, Oversized, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget, Target, Txn};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;

@@ -22,7 +22,7 @@
 
 use super::errors::token_rejection_status;
 use super::{Etcd, RequestContext, rejection_status};
-use concur_core::{ErrorCause, Level, ReadToken};
+use concur_base::{ErrorCause, Level, ReadToken};
 use concur_kv::Revision;
 use concur_node::handle::TokenRequest;
 use concur_proto::cause::CauseMetadata;

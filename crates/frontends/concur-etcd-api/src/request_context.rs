@@ -1,7 +1,7 @@
 //! `RequestContext` carries a request's user and deadline to the store, and its confirmation or its reserved memory back to the response.
 
 use crate::answer_budget::Reservation;
-use concur_core::Confirmation;
+use concur_base::Confirmation;
 use concur_kv::Account;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::sync::{Arc, OnceLock};

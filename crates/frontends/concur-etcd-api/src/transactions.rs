@@ -5,7 +5,7 @@ use crate::call_meter::response_bytes;
 use crate::kv::split_request;
 use crate::metrics::Call;
 use bytes::Bytes;
-use concur_core::{ErrorCause, Footprint, Wire};
+use concur_base::{ErrorCause, Footprint, Wire};
 use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
     Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part_size,

@@ -3,7 +3,7 @@
 //! The quota does not: an observer writes no key, and any number of calls may wait with the same key.
 
 use crate::errors::TOO_MANY_REQUESTS;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_proto::cause::CauseMetadata;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

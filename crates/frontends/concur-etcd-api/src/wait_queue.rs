@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_kv::{
     Answer, Command, Compare, DeleteRange, KeyValue, LeaseId, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, SortOrder,
     SortTarget, Target, Txn,

@@ -2,7 +2,7 @@
 
 use crate::metrics::Call;
 use crate::{Etcd, RequestContext};
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_kv::{Account, Command, Txn};
 use concur_kv_service::auth::Credentials;
 use concur_proto::cause::CauseMetadata;

@@ -5,7 +5,7 @@ use crate::metadata::not_applied;
 use crate::routing::redirection_to;
 use crate::status::{auth_status, kv_error_status, rejection_status};
 use concur_access::{BackupRefusal, Denial, Referral, RevocationCause, RootResetFailure};
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_kv::KvError;
 use concur_proto::cause::CauseMetadata;
 use tonic::Status;

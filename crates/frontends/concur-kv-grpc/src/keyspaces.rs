@@ -3,7 +3,7 @@
 use crate::metadata::{directory_error_status, not_applied, rejection};
 use crate::routing::{absence_status, locate_response};
 use concur_access::{Absence, Location, Namespaces};
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_directory::{Directory, keyspace_of_shard};
 use concur_kv::keyspace::{ForeignKey, ShardAssignment};
 use concur_node::{CheckedCopy, GroupEntry};

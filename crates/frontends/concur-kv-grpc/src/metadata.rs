@@ -1,6 +1,6 @@
 //! The gRPC metadata that all APIs share: timeouts, a namespace's id, and the reason and certainty of a rejection.
 
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::DirectoryError;
 use concur_node::GroupEntry;
 use concur_proto::concur::admin::v1::rejection::Reason;

@@ -1,7 +1,7 @@
 //! Passes a gRPC call's metadata, summary and status to its [`RequestMeter`], and observes the keys of sampled writes.
 
 use bytes::Bytes;
-use concur_core::{ErrorCause, Footprint};
+use concur_base::{ErrorCause, Footprint};
 use concur_http::overload::PUSHBACK_HEADER;
 use concur_http::scheduling::client_address;
 use concur_kv::{Command, Kv, LazyRange, Op, RangeQuery, SortTarget, Txn};

@@ -4,7 +4,7 @@ use crate::range_budget::RangeCharge;
 use crate::status::{kv_error_status, oversized_status, rejection_status};
 use crate::transactions::cross_error_status;
 use bytes::Bytes;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;

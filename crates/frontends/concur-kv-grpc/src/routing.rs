@@ -2,7 +2,7 @@
 
 use crate::metadata::{not_applied, rejection};
 use concur_access::{Absence, Location, MemberLocation, Namespaces};
-use concur_core::{ErrorCause, GroupId};
+use concur_base::{ErrorCause, GroupId};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::proto::url_of;
 use concur_proto::cause::CauseMetadata;

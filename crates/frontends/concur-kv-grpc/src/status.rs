@@ -2,7 +2,7 @@
 //!
 //! Client libraries match on the exact code and text, so both are part of every API that returns them.
 
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_http::overload::{OverloadCause, PUSHBACK_HEADER, TOO_MANY_REQUESTS, overload_status};
 use concur_kv::{KvError, Oversized};
 use concur_kv_service::StoreRequestError;

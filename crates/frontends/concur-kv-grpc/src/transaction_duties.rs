@@ -3,7 +3,7 @@
 use crate::keyspaces::listed_assignment;
 use crate::transactions::{TransactionStore, answer_inquiry};
 use concur_access::AccessControl;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{Command, Directory, TRANSACTION_LEVEL};
 use concur_kv::cross_txn::{CrossCommand, CrossStatus, Inquiry};
 use concur_kv_service::StoreHandle;

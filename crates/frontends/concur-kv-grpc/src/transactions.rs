@@ -3,7 +3,7 @@
 use crate::metadata::rejection;
 use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
-use concur_core::{Epoch, ErrorCause, RESERVATION_DELAY, Wire};
+use concur_base::{Epoch, ErrorCause, RESERVATION_DELAY, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
 use concur_kv::cross_txn::{
     CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, LARGE_PART_LEVEL, SNAPSHOT_LEVEL, STORES_MAX,

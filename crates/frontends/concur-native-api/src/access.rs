@@ -5,7 +5,7 @@
 //! runs as the user that its token identifies. [`AccessControl`](concur_access::AccessControl) has the rules.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AuthCommand, Command, Query};
 use concur_peers::Change;

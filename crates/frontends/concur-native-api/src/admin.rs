@@ -25,7 +25,7 @@ use crate::access::credentials_of;
 use crate::directory::approval_of;
 use crate::{NativeFrontend, check_namespace_name};
 use concur_access::AdminScope;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_directory::{AdminRequest, KeyspaceChange, NamespaceChange};
 use concur_kv_grpc::{denial_status, rejection};
 use concur_peers::{Change, Newcomer};

@@ -6,7 +6,7 @@ use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
 use concur_access::{AdminScope, Caller};
-use concur_core::{ErrorCause, Wire};
+use concur_base::{ErrorCause, Wire};
 use concur_directory::apply::Approval;
 use concur_directory::{AdminReply, AdminRequest, BackupRecord, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
 use concur_kv_grpc::{absence_status, denial_status, directory_error_status};

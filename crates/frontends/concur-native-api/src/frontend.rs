@@ -3,7 +3,7 @@
 use crate::pinned_views::PinnedViews;
 use crate::recent_erasures::RecentErasures;
 use concur_access::AccessControl;
-use concur_core::{Level, Strategy};
+use concur_base::{Level, Strategy};
 use concur_node::Identity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

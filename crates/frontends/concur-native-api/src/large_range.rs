@@ -1,7 +1,7 @@
 //! Streams a range that exceeds the response size limit in chunks, as a single message.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Answer, KeyValue, LazyRange, Query, RangeAnswer, Reply};
 use concur_kv_grpc::RangeReader;
 use concur_kv_grpc::chunked_body::{ChunkedBody, Encoding, grpc_prefix, ok_trailers};

@@ -3,7 +3,7 @@
 //! The generated service would double its buffer to append the stamp, and the budget for responses counts only a message's length.
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_kv_grpc::namespace_response;
 use concur_proto::concur::v1 as pb;
 use prost::Message;

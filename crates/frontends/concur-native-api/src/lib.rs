@@ -66,7 +66,7 @@ use concur_kv_grpc::{
 use concur_proto::cause::CauseMetadata;
 
 use bytes::Bytes;
-use concur_core::{ErrorCause, Level, ReadToken, SessionId, Wire};
+use concur_base::{ErrorCause, Level, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};
@@ -507,7 +507,7 @@ async fn propose_change(
         return Err(Status::invalid_argument(planned_members_message(&group.name)));
     }
     let reply = match epoch {
-        Some(epoch) => group.any_handle().change_in_epoch(concur_core::Epoch(epoch), change, timeout),
+        Some(epoch) => group.any_handle().change_in_epoch(concur_base::Epoch(epoch), change, timeout),
         None => group.any_handle().change(change, timeout),
     };
     reply.await.map(|reply| (reply.body, reply.stamp)).map_err(rejection_status)

@@ -7,7 +7,7 @@ use crate::call::CallContext;
 use crate::{LEVEL_HEADER, NativeFrontend, level_to_proto};
 use bytes::Bytes;
 use concur_access::MachineRequest;
-use concur_core::{ErrorCause, Level, ReadToken, Wire};
+use concur_base::{ErrorCause, Level, ReadToken, Wire};
 use concur_kv_grpc::{denial_status, parse_timeout};
 use concur_node::random::random_id;
 use concur_node::{JsonCall, JsonCodec, JsonReply};

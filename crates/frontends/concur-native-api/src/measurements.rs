@@ -3,7 +3,7 @@
 use crate::NativeFrontend;
 use crate::access;
 use concur_access::AdminScope;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv_grpc::denial_status;
 use concur_measure::{SURVEY_FORMAT, WINDOW_MAX};
 use concur_proto::concur::v1 as pb;

@@ -1,6 +1,6 @@
 //! `PinnedViews` keeps the states of a backup's cut until they are saved. The engine's file grows meanwhile, so every view expires.
 
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_store::engine::StateView;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

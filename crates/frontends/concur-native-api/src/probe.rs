@@ -2,7 +2,7 @@
 //! serve the namespace, and contacts no other node. Like `Locate`, it needs no user.
 
 use crate::NativeFrontend;
-use concur_core::{ErrorCause, Wire};
+use concur_base::{ErrorCause, Wire};
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_ALARM, INCONSISTENT_METADATA_KEY};
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use concur_node::handle::MemberState;

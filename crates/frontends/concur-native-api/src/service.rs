@@ -5,7 +5,7 @@ use crate::large_range::stream_range;
 use crate::large_reply::encode_large_reply;
 use crate::{NativeContext, NativeFrontend};
 use bytes::Bytes;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_http::{CallFuture, DuplexStream, RequestBody, RequestMemoryBudget, Responder, ResponseFuture};
 use concur_kv_grpc::{guard_call, not_applied};
 use concur_proto::cause::CauseMetadata;

@@ -5,7 +5,7 @@ use crate::access::credentials_of;
 use crate::pinned_views::SharedView;
 use bytes::Bytes;
 use concur_access::{AdminScope, BackupRecorder};
-use concur_core::{Corrupt, GroupId, Wire};
+use concur_base::{Corrupt, GroupId, Wire};
 use concur_http::chunked_response::{self, ProducerError};
 use concur_kv_grpc::{check_namespace_id, denial_status, directory_error_status};
 use concur_node::AdminError;
@@ -111,7 +111,7 @@ fn snapshot_failure(error: SnapshotError) -> ProducerError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Epoch, ReplicaSet};
+    use concur_base::{Epoch, ReplicaSet};
     use concur_peers::Configuration;
     use concur_replica::epoch_start_entries;
 

@@ -1,7 +1,7 @@
 //! The summaries with which native requests are measured, and their descriptions for subscribers.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply};
 use concur_kv::{Answer, Command, Query, Reply};
 use concur_kv_grpc::{

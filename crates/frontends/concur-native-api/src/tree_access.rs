@@ -6,7 +6,7 @@
 
 use crate::NativeFrontend;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv_grpc::denial_status;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;

@@ -6,7 +6,7 @@
 use crate::summaries::API;
 use crate::watch::{EndReason, PROGRESS_INTERVAL, ReplySender, end_reply};
 use bytes::Bytes;
-use concur_core::{Footprint, GroupId};
+use concur_base::{Footprint, GroupId};
 use concur_node::GroupEntry;
 use concur_node::handle::{Level, Refused};
 use concur_node::requests::{RequestLog, WATCH_REPORT_INTERVAL, WatchMeter};

@@ -11,7 +11,7 @@ use crate::summaries::API;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
 use concur_access::Interruption;
-use concur_core::{ErrorCause, GroupId, Level, ReadToken};
+use concur_base::{ErrorCause, GroupId, Level, ReadToken};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_grpc::{denial_status, kv_error_status};
 use concur_kv_service::auth::Credentials;

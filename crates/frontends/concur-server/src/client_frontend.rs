@@ -7,7 +7,7 @@ use crate::plan::FrontendOptions;
 use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
 use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
-use concur_core::Level;
+use concur_base::Level;
 use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path, refuse_unknown_header};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
@@ -46,7 +46,7 @@ pub struct ClientFrontend {
     /// The options of the trees, whose superusers guard an open cluster.
     pub trees: Option<ConfiguredTrees>,
     /// The strategies that a request may also name by title, or in another spelling.
-    pub strategies: &'static [concur_core::Strategy],
+    pub strategies: &'static [concur_base::Strategy],
     /// The known cloud regions.
     pub region_catalog: RegionCatalog,
     /// Shares the access rules with the frontend for ZooKeeper's clients.

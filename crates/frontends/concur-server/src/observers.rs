@@ -3,7 +3,7 @@
 //! Unlike `System::observers`, they are not among the founders.
 //! Each voter that knows of the observers proposes their addition, and all but the first proposal fail.
 
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_node::handle::MemberState;
 use concur_node::{Frontend, FrontendContext, GroupEntry, Groups, NodeError, NodeMember};
 use concur_peers::{Change, ChangeError, Newcomer, Outcome};
@@ -55,7 +55,7 @@ async fn try_to_add(group: &GroupEntry, observer: &NodeMember, timeout: Duration
         return false;
     }
     let change = Change::Add { newcomer: Newcomer { name, peer, client, region }, votes: false };
-    let reply = group.any_handle().change_in_epoch(concur_core::Epoch(status.epoch), change, timeout).await;
+    let reply = group.any_handle().change_in_epoch(concur_base::Epoch(status.epoch), change, timeout).await;
     match reply.map(|reply| Outcome::from_bytes(&reply.body)) {
         Ok(Ok(Outcome::Refused(error @ (ChangeError::AddressTaken { .. } | ChangeError::BadText { .. } | ChangeError::Full)))) => {
             tracing::warn!(namespace = group.name, observer = observer.name, "cannot add the observer: {error}");

@@ -3,7 +3,7 @@
 use concur_node::{Kinds, NodeConfig, PeerTransport};
 #[cfg(feature = "serve")]
 use {
-    concur_core::{Level, Strategy},
+    concur_base::{Level, Strategy},
     concur_http::{HttpRules, Listeners, ServeLimits},
     concur_kv_service::auth::AuthOptions,
     concur_node::NodeMember,

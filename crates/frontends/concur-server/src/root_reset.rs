@@ -45,7 +45,7 @@ pub enum RootResetError {
     Unknown(String),
 }
 
-concur_core::debug_as_display!(RootResetError);
+concur_base::debug_as_display!(RootResetError);
 
 /// Gives the cluster's `root` a new password, through the data directory of a running voter of the primary namespace. The audit log
 /// records that. This blocks until the node has responded, and returns its warning, if it has one.

@@ -17,8 +17,8 @@ use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
     MissingExtensions, Namespace, TieBreak,
 };
-use concur_core::internal::CollectMap;
-use concur_core::{Epoch, GroupId, Time};
+use concur_base::helpers::CollectMap;
+use concur_base::{Epoch, GroupId, Time};
 use concur_peers::{Configuration, Newcomer, Role, TIE_BREAK_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

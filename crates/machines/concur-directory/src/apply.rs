@@ -47,4 +47,4 @@ pub use spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, Des
 pub use step::{Action, Step, Subject};
 
 /// Looks up a strategy by name.
-pub type FindStrategy = fn(&str) -> Option<concur_core::Strategy>;
+pub type FindStrategy = fn(&str) -> Option<concur_base::Strategy>;

@@ -31,7 +31,7 @@ pub use undone::SavedState;
 pub use verdict::AuditFinding;
 
 use crate::RegionRule;
-use concur_core::{wire_enum, wire_struct};
+use concur_base::{wire_enum, wire_struct};
 
 /// Who caused a command, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use crate::{
     NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
 };
 use bytes::Bytes;
-use concur_core::internal::CollectMap;
-use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
+use concur_base::helpers::CollectMap;
+use concur_base::{Epoch, GroupId, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -353,7 +353,7 @@ impl Directory {
         if !self.zones.is_empty() {
             self.zones.put(&mut bytes);
         }
-        concur_core::internal::fnv1a(bytes)
+        concur_base::helpers::fnv1a(bytes)
     }
 
     /// Whether the directory has never listed a group, and can adopt it.

@@ -1,6 +1,6 @@
 //! The errors of directory requests.
 
-use concur_core::{ErrorMessage, Remedy, wire_enum};
+use concur_base::{ErrorMessage, Remedy, wire_enum};
 
 /// Why the directory rejected a request. The variant is the cause. A rejected request has no effect.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum DirectoryError {
     MissingConsent(ErrorMessage),
 }
 
-concur_core::debug_as_display!(DirectoryError);
+concur_base::debug_as_display!(DirectoryError);
 
 impl DirectoryError {
     /// The remedy that its message suggests. An error from the directory's log, or from a node of an earlier release, has none.

@@ -8,7 +8,7 @@ mod tests;
 use crate::commands::FINAL_EPOCH;
 use crate::keyspace::txn_scope::order_key;
 use crate::{Directory, Holder, Lifecycle, Namespace, NodeState};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 

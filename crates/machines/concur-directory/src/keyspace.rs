@@ -20,7 +20,7 @@ use crate::DirectoryError::{self, Conflict};
 use crate::keyspace::route::{PREFIX_BYTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{Author, Command, Directory, KeyspaceStep, KeyspaceView, Lifecycle, Namespace, Route, RouteView};
 use bytes::Bytes;
-use concur_core::{GroupId, Remedy};
+use concur_base::{GroupId, Remedy};
 use std::collections::BTreeMap;
 
 /// The live shards of one route, by name.

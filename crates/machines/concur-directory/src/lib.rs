@@ -137,7 +137,7 @@ pub const DIRECTORY_NAME: &str = "@directory";
 /// The name under which clients locate the [primary namespace](Directory::primary_namespace). No namespace can have it.
 pub const PRIMARY_ALIAS: &str = "@primary";
 /// The maximum number of nodes, which is the maximum number of members of the directory.
-pub const NODES_MAX: usize = concur_core::REPLICAS_MAX;
+pub const NODES_MAX: usize = concur_base::REPLICAS_MAX;
 /// The maximum number of namespaces in a cluster, and on one node.
 pub const NAMESPACES_MAX: usize = 4096;
 /// See [`NAMESPACES_MAX`].

@@ -4,8 +4,8 @@ mod stored_state;
 
 use crate::{AuditLog, Author, Command, Directory, DirectoryError};
 use bytes::Bytes;
-use concur_core::internal::fnv1a;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
+use concur_base::helpers::fnv1a;
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 use stored_state::{ENTRIES, block_key};
 
 impl Command {

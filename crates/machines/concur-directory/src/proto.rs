@@ -12,8 +12,8 @@ pub use requests::{check_blind_survive, creation_to_proto, has_blind_survive, up
 
 use crate::STORE_KIND;
 use crate::{AccessExemptions, DirectoryError, NamespaceSettings, RegionRule, Survival};
-use concur_core::ErrorMessage;
-use concur_core::internal::address;
+use concur_base::ErrorMessage;
+use concur_base::helpers::address;
 use concur_proto::concur::admin::v1 as pb;
 use pb::rejection::Reason;
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use crate::{
     AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, QuorumChoice, QuorumOrder,
     RegionRule,
 };
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_peers::{FIRST_STRATEGIES, Newcomer};
 
 /// A request to list or change a cluster's regions, nodes and namespaces.

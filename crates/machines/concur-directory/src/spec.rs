@@ -1,6 +1,6 @@
 //! What an operator specifies about a namespace.
 
-use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Change, Configuration};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -16,7 +16,7 @@ pub(crate) mod lineage;
 pub(crate) mod node_list;
 
 use crate::{EmptyNode, PollReplies, Presence, StartStep};
-use concur_core::{Phase, QuorumSystem, ReplicaSet};
+use concur_base::{Phase, QuorumSystem, ReplicaSet};
 use concur_peers::Configuration;
 use std::collections::BTreeMap;
 

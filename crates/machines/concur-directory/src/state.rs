@@ -2,7 +2,7 @@
 
 use crate::{AuditLog, NamespaceSpec, Operators, Placement, QuorumChoice, RegionRule, Route, Successions};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@ use crate::{
     AccessExemptions, AuthVersion, Boot, Command, Directory, DirectoryRequest, Environment, ErasureReport, GroupReport, KeyspaceStep,
     NamespaceSpec, OperatorChange, PairVoter, Placement, QuorumChoice, QuorumOrder, RequestInternals, RestoreGapChange, TieBreak,
 };
-use concur_core::{Epoch, GroupId, ReplicaId};
+use concur_base::{Epoch, GroupId, ReplicaId};
 use concur_peers::{Configuration, FIRST_STRATEGIES, Member, Newcomer, Role};
 use std::collections::BTreeMap;
 

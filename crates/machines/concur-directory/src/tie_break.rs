@@ -33,7 +33,7 @@
 pub(crate) mod protection;
 
 use crate::{Directory, Namespace, Placement, QuorumChoice, Survival};
-use concur_core::{Epoch, GroupId, ReplicaId, ReplicaSet, wire_struct};
+use concur_base::{Epoch, GroupId, ReplicaId, ReplicaSet, wire_struct};
 use concur_peers::{Change, Configuration, Member, TIE_BREAK_LEVEL};
 
 /// A request or a grant: in one epoch of a namespace, this pair of voters is a quorum too.

@@ -6,8 +6,8 @@ use crate::{
     QuorumChoice, RegionRule, RestoreGapKind, SuccessionView,
 };
 use bytes::Bytes;
-use concur_core::internal::{CollectMap, fnv1a};
-use concur_core::{GroupId, Wire};
+use concur_base::helpers::{CollectMap, fnv1a};
+use concur_base::{GroupId, Wire};
 use concur_peers::{APPLY_LEVEL, LOCAL_READS_LEVEL, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;

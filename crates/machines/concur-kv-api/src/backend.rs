@@ -4,7 +4,7 @@
 
 use crate::{ClientError, Listing, Stamped, TxnResult, Watch, Watcher};
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Level, Malformed, ReadOptions, Wire};
+use concur_base::{Confirmation, Epoch, Level, Malformed, ReadOptions, Wire};
 use concur_kv::cross_txn::CrossError;
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{Answer, Command, DeleteReply, OpReply, Oversized, PutReply, Query, RangeAnswer, Reply, Revision, TxnReply};

@@ -2,7 +2,7 @@
 
 use crate::backend::{Backend, Response};
 use crate::{ClientError, Listing, Stamped};
-use concur_core::{Level, ReadOptions};
+use concur_base::{Level, ReadOptions};
 use concur_kv::{DeleteRange, DeleteReply, KeyValue, LEASE_TTL_MAX_S, LeaseId, Put, PutReply, RangeQuery, Revision, SortOrder};
 use std::marker::PhantomData;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //!
 //! The public crates export only these two types. The functions build and recognise the errors that our own code treats specially.
 
-use concur_core::internal::with_remedy;
-use concur_core::{ErrorCause, ErrorMessage, Remedy};
+use concur_base::helpers::with_remedy;
+use concur_base::{ErrorCause, ErrorMessage, Remedy};
 use concur_kv::cross_txn::CrossError;
 use concur_kv::{KvError, Oversized, Revision};
 use std::fmt::Display;
@@ -53,7 +53,7 @@ pub enum ClientError {
     Malformed(&'static str),
 }
 
-concur_core::debug_as_display!(ClientError);
+concur_base::debug_as_display!(ClientError);
 
 /// The cause and the message of a [`ClientError`]. Only the error's variant tells whether a write had an effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use crate::ClientError;
 use crate::error::write_applied;
-use concur_core::Level;
+use concur_base::Level;
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{KeyValue, RangeAnswer, Revision};
 

@@ -3,7 +3,7 @@
 use crate::ClientError;
 use crate::error::position_outdated;
 use bytes::Bytes;
-use concur_core::Epoch;
+use concur_base::Epoch;
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{RangeQuery, Revision};
 

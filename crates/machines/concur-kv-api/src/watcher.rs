@@ -5,7 +5,7 @@
 
 use crate::ClientError;
 use bytes::Bytes;
-use concur_core::Epoch;
+use concur_base::Epoch;
 use concur_kv::Revision;
 use concur_kv::keyspace::WatchCursor;
 use futures_core::Stream;

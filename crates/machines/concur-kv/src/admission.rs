@@ -8,7 +8,7 @@ use crate::cross_txn::CrossCommand;
 use crate::erasure::ErasureMatch;
 use crate::{Kv, KvError};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 
 /// The limit on the [cost](crate::cost) of a transaction, in addition to one visit of every key.
 const TXN_COST_NS_MAX: u64 = 200_000_000;

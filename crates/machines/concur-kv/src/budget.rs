@@ -8,7 +8,7 @@ use crate::Revision;
 use crate::command::FORMAT;
 use crate::index::Version;
 use bytes::Bytes;
-use concur_core::{Malformed, Reader, Wire};
+use concur_base::{Malformed, Reader, Wire};
 use std::fmt;
 
 /// The largest response that a member builds in memory, counting keys, values and 64 bytes per key.
@@ -30,7 +30,7 @@ pub struct Oversized {
     pub revision: Revision,
 }
 
-concur_core::debug_as_display!(Oversized);
+concur_base::debug_as_display!(Oversized);
 
 impl Oversized {
     /// Decodes an encoded reply; `None` if it is not an `Oversized`.

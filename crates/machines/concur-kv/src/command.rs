@@ -6,8 +6,8 @@
 use crate::auth::{Account, AuthCommand, COMMAND_ACCOUNT_TAG, QUERY_ACCOUNT_TAG, put_account};
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
-use concur_core::wire::put_varint;
-use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::wire::put_varint;
+use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
 /// The encoding version of commands, queries and their responses.
 pub(crate) const FORMAT: u8 = 1;

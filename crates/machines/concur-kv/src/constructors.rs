@@ -2,7 +2,7 @@
 
 use crate::{Command, Compare, DeleteRange, KeyValue, Op, Put, RangeQuery, Relation, Revision, Target, Txn};
 use bytes::Bytes;
-use concur_core::internal::prefix_end;
+use concur_base::helpers::prefix_end;
 
 impl Txn {
     /// Begins a transaction whose conditions must all hold.

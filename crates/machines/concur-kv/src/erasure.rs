@@ -17,8 +17,8 @@ use crate::reply::Reply;
 use crate::stored_index::IndexWriter;
 use crate::{Kv, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::Footprint;
-use concur_core::internal::prefix_end;
+use concur_base::Footprint;
+use concur_base::helpers::prefix_end;
 
 /// What a store has of the keys that an erasure names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

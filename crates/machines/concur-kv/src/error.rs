@@ -3,7 +3,7 @@
 //! etcd clients match on the exact text and gRPC code of an error, so both are part of the API: [`KvError`] displays the text, and
 //! [`KvError::grpc_code`] returns the code.
 
-use concur_core::wire_enum;
+use concur_base::wire_enum;
 
 /// The reason a request was rejected. A rejected request changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -126,7 +126,7 @@ pub enum KvError {
     PrefixAsKey,
 }
 
-concur_core::debug_as_display!(KvError);
+concur_base::debug_as_display!(KvError);
 
 wire_enum!(KvError {
     0 => EmptyKey, 1 => KeyNotFound, 2 => ValueProvided, 3 => LeaseProvided, 4 => TooManyOps, 5 => DuplicateKey,
@@ -235,7 +235,7 @@ impl KvError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Wire;
+    use concur_base::Wire;
 
     #[test]
     fn error_texts_and_codes_match_etcd() {

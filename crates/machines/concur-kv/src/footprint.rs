@@ -9,7 +9,7 @@ use crate::auth::Account;
 use crate::command::{Command, Op, Query, RangeQuery, Txn};
 use crate::{LeaseId, Ordering};
 use bytes::Bytes;
-use concur_core::{Footprint, Span};
+use concur_base::{Footprint, Span};
 
 /// The read and write sets of a command in a namespace with this ordering.
 pub fn footprint(command: &Command, ordering: Ordering) -> Footprint {

@@ -12,7 +12,7 @@ use self::key::{Fence, compare_keys, prefetch};
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, RecordView};
 use crate::{LeaseId, Revision};
-use concur_core::Malformed;
+use concur_base::Malformed;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -502,7 +502,7 @@ impl Leaf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
 
     #[test]
     fn sequential_inserts_waste_little_capacity() {

@@ -15,7 +15,7 @@ use crate::store::Store;
 use crate::stored_index::IndexWriter;
 use crate::validation::{check, check_query};
 use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compaction};
-use concur_core::{Change, Corrupt, Footprint, ReplyNeeds};
+use concur_base::{Change, Corrupt, Footprint, ReplyNeeds};
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
@@ -104,7 +104,7 @@ impl Kv {
         self.non_renewal_count
     }
 
-    /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.
+    /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_base::StateMachine::apply) has one.
     ///
     /// Only a replica can wait for the [lock of a transaction](crate::cross_txn). Here, a locked key gives [`KvError::PermissionDenied`].
     pub fn execute(&mut self, command: &Command, time_ms: u64) -> Reply {

@@ -4,7 +4,7 @@ use crate::budget::Oversized;
 use crate::reply::{Answer, OpReply, Reply, TxnReply};
 use crate::{KeyValue, Record, Revision};
 use bytes::Bytes;
-use concur_core::{ReplyRedactor, Wire};
+use concur_base::{ReplyRedactor, Wire};
 
 /// The traces of the last erasure, which exist only in memory.
 #[derive(Debug, Default)]

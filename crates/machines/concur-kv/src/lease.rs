@@ -24,8 +24,8 @@ use crate::reply::{LeaseAnswer, Reply};
 use crate::{Kv, KvError, LeaseId, Revision};
 use bytes::Bytes;
 #[cfg(doc)]
-use concur_core::StateMachine;
-use concur_core::{DEADLINE_TOLERANCE_MS, Malformed, Reader, Wire};
+use concur_base::StateMachine;
+use concur_base::{DEADLINE_TOLERANCE_MS, Malformed, Reader, Wire};
 use std::collections::{BTreeMap, BTreeSet, btree_set};
 
 /// The size of a lease, as the quota counts it.
@@ -368,7 +368,7 @@ impl Kv {
 #[cfg(test)]
 mod tests {
     use crate::{Command, Config, Kv, LeaseId, Query};
-    use concur_core::{ApplyContext, StateMachine, Wire};
+    use concur_base::{ApplyContext, StateMachine, Wire};
 
     #[test]
     fn skipped_time_counts_only_for_leases_from_before_the_last_tick() {

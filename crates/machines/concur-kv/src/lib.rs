@@ -21,9 +21,9 @@
 //! A namespace has either total ordering, in which each write takes the next revision, or per-key ordering ([`Ordering::PerKey`]), in which
 //! each key counts its own changes, writes to different keys do not conflict, and there is no history.
 //!
-//! Keys are always in memory. Values are too, until the store is attached to its stored state ([`concur_core::StateMachine::stored_in`]);
+//! Keys are always in memory. Values are too, until the store is attached to its stored state ([`concur_base::StateMachine::stored_in`]);
 //! from then on it caches the latest values and reads the others from the engine. A large store also stores its index there, so that it can
-//! start without reading its values ([`concur_core::StateMachine::resume`]).
+//! start without reading its values ([`concur_base::StateMachine::resume`]).
 //!
 //! Users and roles are part of the replicated state ([`Auth`]). A command carries its sender's account, and the store checks permissions
 //! when it applies the command.

@@ -149,7 +149,7 @@ pub struct Sequencer {
 #[non_exhaustive]
 pub struct InvalidSequencer;
 
-concur_core::debug_as_display!(InvalidSequencer);
+concur_base::debug_as_display!(InvalidSequencer);
 
 impl Sequencer {
     /// The claim that acquired the lock.

@@ -11,7 +11,7 @@ use crate::state_key::{RECORD_PREFIX, state_key};
 use crate::stored_state::{LEASE_PREFIX, SUMMARY_FORMAT, SUMMARY_KEY, StoreSummary, decode_lease_id, lease_key};
 use crate::{KeyValue, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::{Corrupt, Wire};
+use concur_base::{Corrupt, Wire};
 
 /// A decoded entry of the stored state.
 #[derive(Debug, Clone, PartialEq, Eq)]

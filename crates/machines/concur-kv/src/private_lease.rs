@@ -7,7 +7,7 @@ use crate::command::DueLease;
 use crate::hash::hash;
 use crate::{Kv, LeaseId};
 use bytes::Bytes;
-use concur_core::{Footprint, Wire};
+use concur_base::{Footprint, Wire};
 
 /// The ids of private leases differ only in this many low bits.
 const ID_BITS: u32 = 40;

@@ -7,8 +7,8 @@
 //! A deletion is a record too, a *tombstone*, which has only a key and a revision.
 
 use bytes::Bytes;
-use concur_core::wire::{Malformed, put_varint, take_varint};
-use concur_core::{wire_newtype, wire_struct};
+use concur_base::wire::{Malformed, put_varint, take_varint};
+use concur_base::{wire_newtype, wire_struct};
 use std::fmt;
 use std::sync::Arc;
 

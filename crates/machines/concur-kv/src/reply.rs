@@ -4,7 +4,7 @@ use crate::auth::{AuthStatus, Permission};
 use crate::command::{Alarm, FORMAT, NESTING_DEPTH_MAX};
 use crate::{KeyValue, KvError, LeaseId, Revision};
 use bytes::Bytes;
-use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
 /// The response to a command. With per-key ordering, revisions are those of the single key written, or 0.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use crate::state_key::RECORD_PREFIX;
 use crate::stored_state::{SUMMARY_KEY, StoreSummary};
 use crate::{Ordering, Revision};
 use bytes::Bytes;
-use concur_core::{Corrupt, Wire};
+use concur_base::{Corrupt, Wire};
 use std::collections::BTreeMap;
 
 /// The memory for keys in one scan of [`RevisionBump::plan`].

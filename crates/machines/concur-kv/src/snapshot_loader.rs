@@ -6,7 +6,7 @@ use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX};
 use crate::store_builder::{CacheBoundary, StoreBuilder};
 use crate::{Config, Kv};
 use bytes::Bytes;
-use concur_core::{Corrupt, EncodedEntries, Loader, StoredState};
+use concur_base::{Corrupt, EncodedEntries, Loader, StoredState};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

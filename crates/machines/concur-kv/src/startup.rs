@@ -3,7 +3,7 @@
 use crate::startup_scan::{CacheWindow, try_scan};
 use crate::store_builder::StoreBuilder;
 use crate::{Config, Kv, Ordering, stored_index};
-use concur_core::{Corrupt, StoredState};
+use concur_base::{Corrupt, StoredState};
 use std::sync::Arc;
 
 impl Kv {

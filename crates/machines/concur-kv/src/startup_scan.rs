@@ -2,7 +2,7 @@
 
 use crate::record::{RECORD_OVERHEAD_BYTES, RecordView};
 use crate::store_builder::{CacheBoundary, StoreBuilder};
-use concur_core::{Corrupt, StoredState};
+use concur_base::{Corrupt, StoredState};
 use std::collections::VecDeque;
 
 /// Like [`StoredState::scan`], with a visitor that may fail.

@@ -12,8 +12,8 @@ use crate::snapshot_loader::SnapshotLoader;
 use crate::stored_index::IndexWriter;
 use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
-use concur_core::wire::encode_with_capacity;
-use concur_core::{
+use concur_base::wire::encode_with_capacity;
+use concur_base::{
     ApplyContext, ApplyStep, Change, Corrupt, EpochContext, Footprint, KeyLocks, Loader, ReplyNeeds, ReplyRedactor, StateMachine,
     StoredState, Wire,
 };

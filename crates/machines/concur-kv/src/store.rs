@@ -16,8 +16,8 @@ use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
 use crate::values::{Values, verify_hash};
 use crate::{LeaseId, Ordering, Record, Revision};
-use concur_core::internal::shrink_if_sparse;
-use concur_core::{Corrupt, StateLost};
+use concur_base::helpers::shrink_if_sparse;
+use concur_base::{Corrupt, StateLost};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
@@ -255,7 +255,7 @@ impl Store {
                     RecordView { is_tombstone: false, revision, sub_revision, create_revision, version, lease, key, value }
                 }
                 None => {
-                    concur_core::check_invariant!(live_version.is_some(), "only live keys are deleted");
+                    concur_base::check_invariant!(live_version.is_some(), "only live keys are deleted");
                     self.live_key_count -= 1;
                     RecordView {
                         is_tombstone: true,

@@ -15,7 +15,7 @@ use crate::store::RevisionRecords;
 use crate::stored_state::{LEASE_PREFIX, SUMMARY_FORMAT, SUMMARY_KEY, StoreSummary, decode_lease_id};
 use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::{Corrupt, Wire};
+use concur_base::{Corrupt, Wire};
 
 /// A partially loaded store.
 #[derive(Debug)]

@@ -26,7 +26,7 @@ use crate::store::{KeyVersion, PendingChange, Store};
 use crate::store_builder::StoreBuilder;
 use crate::{Config, Kv, KvError, LeaseId, Ordering, Record, Revision};
 use bytes::{Bytes, BytesMut};
-use concur_core::{Change, Corrupt, Malformed, Reader, Wire, wire_enum};
+use concur_base::{Change, Corrupt, Malformed, Reader, Wire, wire_enum};
 use std::collections::BTreeSet;
 
 pub(crate) const LEASE_PREFIX: u8 = b'l';

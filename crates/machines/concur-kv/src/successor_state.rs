@@ -17,7 +17,7 @@ use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX, state_key};
 use crate::stored_state::{SUMMARY_KEY, StoreSummary};
 use crate::{AuthRevision, Kv, Ordering, PortableAuth, Record, Revision, RevisionBump};
 use bytes::Bytes;
-use concur_core::{Corrupt, Epoch, Wire};
+use concur_base::{Corrupt, Epoch, Wire};
 
 /// How far an offline restore or recovery raises a store's revisions.
 pub const OFFLINE_REVISION_GAP: u64 = 1_000_000_000;

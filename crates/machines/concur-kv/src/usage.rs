@@ -2,7 +2,7 @@
 
 use crate::lease::LEASE_BYTES;
 use crate::{Kv, Revision};
-use concur_core::internal::prefix_end;
+use concur_base::helpers::prefix_end;
 
 /// The number of versions in one slice of a scan.
 const SLICE_VERSIONS: usize = 4096;

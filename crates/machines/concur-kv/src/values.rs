@@ -14,8 +14,8 @@ use crate::record::RecordView;
 use crate::state_key::{parse_version_id, state_key};
 use crate::{KeyValue, Ordering, Record, Revision};
 use bytes::Bytes;
-use concur_core::internal::shrink_if_sparse;
-use concur_core::{Corrupt, StateLost, StoredState};
+use concur_base::helpers::shrink_if_sparse;
+use concur_base::{Corrupt, StateLost, StoredState};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

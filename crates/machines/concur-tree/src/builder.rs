@@ -3,7 +3,7 @@
 use crate::nodes::{Lifetime, NewNode, Ttl};
 use crate::session::SessionRecord;
 use crate::{Acl, Generation, Metadata, NodeKind, QUOTA_PATH, SessionId, Tree, Zxid};
-use concur_core::Corrupt;
+use concur_base::Corrupt;
 
 /// A node to import or export.
 #[derive(Debug, Clone, Copy)]

@@ -6,7 +6,7 @@ use crate::{
     Settings, Stat, TreeError, Write, Zxid,
 };
 use bytes::Bytes;
-use concur_core::{Malformed, Reader, Wire, wire_enum, wire_newtype, wire_struct};
+use concur_base::{Malformed, Reader, Wire, wire_enum, wire_newtype, wire_struct};
 
 /// Appends each field.
 macro_rules! put {

@@ -5,7 +5,7 @@
 use crate::path::BUILT_IN_PATHS;
 use crate::validation::WRITE_COST_NS;
 use crate::{Outcome, Reply, Tree, TreeError, validate_path};
-use concur_core::{ReplyRedactor, Wire};
+use concur_base::{ReplyRedactor, Wire};
 
 /// The feature level from which [`Command::Erase`](crate::Command::Erase) may be proposed.
 pub const ERASE_LEVEL: u32 = 5;

@@ -6,7 +6,7 @@ use crate::session::SessionRecord;
 use crate::stored_state::{FORMAT_VERSION, HEADER_TAG, NODE_TAG, SESSION_TAG, decode_path};
 use crate::{Acl, SessionId, Tree, validate_path};
 use bytes::Bytes;
-use concur_core::{Corrupt, Loader, Malformed, Reader, Wire};
+use concur_base::{Corrupt, Loader, Malformed, Reader, Wire};
 
 pub(crate) struct TreeLoader {
     tree: Tree,

@@ -6,7 +6,7 @@
 
 use crate::{Acl, ListEntry, NodeKind, Operation, Outcome, Stat, TreeError, Write};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use std::time::Duration;
 
 pub use crate::acl_inheritance::inherit_acls;
@@ -170,7 +170,7 @@ pub enum Rejection {
     },
 }
 
-concur_core::debug_as_display!(Rejection);
+concur_base::debug_as_display!(Rejection);
 
 #[doc(hidden)]
 #[allow(missing_docs, reason = "each method returns the result of one operation, or `None` for that of another")]

@@ -4,7 +4,7 @@ use crate::loader::TreeLoader;
 use crate::tree::Progress;
 use crate::{Command, Operation, Outcome, Query, Reply, Tree, TreeError};
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, StateMachine, Wire};
+use concur_base::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, StateMachine, Wire};
 use std::time::Duration;
 
 impl Tree {
@@ -78,7 +78,7 @@ impl StateMachine for Tree {
         Duration::from_nanos(std::mem::take(&mut self.work_ns) as u64)
     }
 
-    fn take_reply_redactor(&mut self) -> Option<concur_core::ReplyRedactor> {
+    fn take_reply_redactor(&mut self) -> Option<concur_base::ReplyRedactor> {
         self.erased_path.take().map(crate::erasure::redactor)
     }
 

@@ -13,8 +13,8 @@ use crate::session::SessionRecord;
 use crate::tree::Header;
 use crate::{SessionId, Tree, acl};
 use bytes::Bytes;
-use concur_core::wire::{encode_to_bytes, put_varint};
-use concur_core::{Change, Malformed, Reader, Wire, wire_struct};
+use concur_base::wire::{encode_to_bytes, put_varint};
+use concur_base::{Change, Malformed, Reader, Wire, wire_struct};
 
 pub(crate) const FORMAT_VERSION: u8 = 1;
 
@@ -116,14 +116,14 @@ impl Tree {
 /// # Errors
 ///
 /// Fails if the entry is damaged, or has another format version.
-pub fn state_zxid(key: &[u8], value: &Bytes) -> Result<Option<crate::Zxid>, concur_core::Corrupt> {
+pub fn state_zxid(key: &[u8], value: &Bytes) -> Result<Option<crate::Zxid>, concur_base::Corrupt> {
     if key != [HEADER_TAG] {
         return Ok(None);
     }
     match <((u8, u64, u64), Header)>::from_bytes(value)? {
         ((FORMAT_VERSION, ..), header) => Ok(Some(header.zxid)),
         ((version, ..), _) => {
-            Err(concur_core::Corrupt::new(format!("the tree has format {version}, but this release reads {FORMAT_VERSION}")))
+            Err(concur_base::Corrupt::new(format!("the tree has format {version}, but this release reads {FORMAT_VERSION}")))
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     Acl, CONFIG_PATH, Command, Identity, JournalEntry, JournalPosition, Operation, Outcome, Permissions, Reply, SessionId, SessionInfo,
     Settings, Stat, TreeError, Write, Zxid, acl,
 };
-use concur_core::{DEADLINE_TOLERANCE_MS, ReplyNeeds};
+use concur_base::{DEADLINE_TOLERANCE_MS, ReplyNeeds};
 use std::sync::Arc;
 
 /// The start of 2020, in seconds since 1970.

@@ -16,7 +16,7 @@ use crate::requests::{decode_command, encode_command, encode_query, split_caller
 use crate::stored_entries::StoredEntries;
 use crate::versions::Versions;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, EpochContext, Footprint, Loader, StateMachine};
+use concur_base::{ApplyContext, Change, Corrupt, EpochContext, Footprint, Loader, StateMachine};
 use concur_execution::Digest;
 use std::any::TypeId;
 use std::cell::{Ref, RefCell};

@@ -2,7 +2,7 @@
 //!
 //! This crate is internal: only the items that `concur::typed` and `concur_client::typed` re-export are stable.
 //!
-//! An application implements [`Machine`] for a struct of [`Map`]s. [`Typed`] turns it into a [`StateMachine`](concur_core::StateMachine)
+//! An application implements [`Machine`] for a struct of [`Map`]s. [`Typed`] turns it into a [`StateMachine`](concur_base::StateMachine)
 //! that stores only its changes, maintains its digest, and rejects a new command until every member's [`Versions`] entry supports it.
 //! The whole state is in memory. [`Timers`], [`Events`] and [`Outbox`] are collections that consist of maps.
 

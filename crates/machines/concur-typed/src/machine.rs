@@ -1,7 +1,7 @@
 //! `Machine` is the trait that an application implements.
 
 use crate::collections::Maps;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
@@ -114,7 +114,7 @@ pub trait Machine: Default + 'static {
         None
     }
 
-    /// Advances group time; see [`StateMachine::elapse`](concur_core::StateMachine::elapse). If it panics, its writes are undone.
+    /// Advances group time; see [`StateMachine::elapse`](concur_base::StateMachine::elapse). If it panics, its writes are undone.
     ///
     /// Prefer [`Timers`](crate::Timers). A machine that has them must count no deadlines here, because they may raise the tolerance.
     fn elapse(&mut self, _elapsed_ms: u64) {}

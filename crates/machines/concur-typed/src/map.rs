@@ -9,7 +9,7 @@ use crate::key_samples::{self, KeySamples};
 use crate::lossy_option::has_lossy_option;
 use crate::stored_entries::EntryWrite;
 use bytes::Bytes;
-use concur_core::{Change, DEADLINE_TOLERANCE_MS, Epoch, EpochContext, GroupId};
+use concur_base::{Change, DEADLINE_TOLERANCE_MS, Epoch, EpochContext, GroupId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;

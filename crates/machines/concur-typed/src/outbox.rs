@@ -5,7 +5,7 @@
 
 use crate::encoding::{Encoded, Rejection};
 use crate::map::{AnyMap, Clock, Map, Payloads};
-use concur_core::internal::{fnv1a, hash_field};
+use concur_base::helpers::{fnv1a, hash_field};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt;

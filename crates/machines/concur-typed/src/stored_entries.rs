@@ -3,8 +3,8 @@
 //! It runs none of the application's code, so snapshots cannot panic, and the maps can be rebuilt from it. It shares their values.
 
 use bytes::Bytes;
-use concur_core::Rng;
-use concur_core::internal::{fnv1a, hash_field};
+use concur_base::Rng;
+use concur_base::helpers::{fnv1a, hash_field};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

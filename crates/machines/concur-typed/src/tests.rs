@@ -6,7 +6,7 @@ mod undecodable;
 
 use super::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, StateMachine};
+use concur_base::{ApplyContext, Change, StateMachine};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]

@@ -21,7 +21,7 @@ const POSTPONEMENT_MS: u64 = 1000;
 ///
 /// ```
 /// # use concur_typed::{ConcurMachineState as MachineState, *};
-/// # use concur_core::StateMachine;
+/// # use concur_base::StateMachine;
 /// # use serde::{Deserialize, Serialize};
 /// # use std::time::Duration;
 /// #[derive(Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! [`ClusterMeasurements`] joins a survey with the rules that the directory has for each namespace.
 
 use crate::survey::{NamespaceMeasurements, NodeMeasurements, UnreachableNode};
-use concur_core::MemberState;
+use concur_base::MemberState;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

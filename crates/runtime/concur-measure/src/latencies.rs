@@ -1,7 +1,7 @@
 //! [`Latencies`] is a histogram with an exact mean.
 
 use crate::history::Merge;
-use concur_core::{Malformed, Reader, Wire};
+use concur_base::{Malformed, Reader, Wire};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 use std::time::Duration;
 

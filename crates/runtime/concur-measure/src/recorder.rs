@@ -8,7 +8,7 @@
 use crate::history::{History, Window};
 use crate::latencies::to_us;
 use crate::traffic::Traffic;
-use concur_core::Level;
+use concur_base::Level;
 use std::time::Duration;
 
 /// A value of this size is *large*.

@@ -2,7 +2,7 @@
 
 use crate::latencies::Latencies;
 use crate::traffic::Traffic;
-use concur_core::{MemberState, wire_struct};
+use concur_base::{MemberState, wire_struct};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use crate::history::Merge;
 use crate::latencies::Latencies;
-use concur_core::wire_struct;
+use concur_base::wire_struct;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub struct RegionTraffic {
     pub writes: Latencies,
     /// Reads of all levels.
     pub reads: Latencies,
-    /// The number of reads at each level, in the order of [`Level::ALL`](concur_core::Level::ALL), which begins with `strong`.
+    /// The number of reads at each level, in the order of [`Level::ALL`](concur_base::Level::ALL), which begins with `strong`.
     #[serde(serialize_with = "serialize_levels")]
     pub reads_by_level: Vec<u64>,
     /// The part of the reads' total time that strong reads took.
@@ -112,7 +112,7 @@ impl RegionTraffic {
     #[inline]
     pub(crate) fn count_reads(&mut self, level_index: usize, count: u64) {
         if self.reads_by_level.is_empty() {
-            self.reads_by_level = vec![0; concur_core::Level::ALL.len()];
+            self.reads_by_level = vec![0; concur_base::Level::ALL.len()];
         }
         if let Some(total) = self.reads_by_level.get_mut(level_index) {
             *total = total.saturating_add(count);
@@ -121,7 +121,7 @@ impl RegionTraffic {
 }
 
 fn serialize_levels<S: serde::Serializer>(counts: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
-    let levels = concur_core::Level::ALL.into_iter().map(|level| level.name()).zip(counts);
+    let levels = concur_base::Level::ALL.into_iter().map(|level| level.name()).zip(counts);
     levels.filter(|(_, count)| **count > 0).collect::<BTreeMap<_, _>>().serialize(serializer)
 }
 
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn busy_namespaces_stay_within_the_documented_memory() {
-        let row_bytes = size_of::<RegionTraffic>() + REGION_BYTES_MAX + 8 * concur_core::Level::ALL.len();
+        let row_bytes = size_of::<RegionTraffic>() + REGION_BYTES_MAX + 8 * concur_base::Level::ALL.len();
         // The deque of intervals has a capacity of 64.
         let namespace_bytes = 64 * size_of::<(u64, Traffic)>() + crate::INTERVALS_MAX * REGIONS_MAX * row_bytes;
         assert!(512 * namespace_bytes <= 128 << 20, "{namespace_bytes} bytes per namespace");

@@ -8,7 +8,7 @@ use super::ids::{hash_strings, is_directory_id, member_id};
 use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
-use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
 use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings, StartIntent};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};

@@ -5,7 +5,7 @@
 
 use crate::config::GroupOptions;
 use crate::ids::group_id;
-use concur_core::{GroupId, Phase, Strategy};
+use concur_base::{GroupId, Phase, Strategy};
 use concur_directory::{Directory, NamespaceSettings, QuorumChoice};
 use concur_network::Fanout;
 use concur_peers::Configuration;

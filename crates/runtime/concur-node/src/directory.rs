@@ -72,7 +72,7 @@ use crate::groups::control::NodeControl;
 use crate::groups::group_table::Groups;
 use crate::handle::{Handle, Level, Refused};
 use crate::kind::GroupContext;
-use concur_core::{Footprint, GroupId};
+use concur_base::{Footprint, GroupId};
 use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory, DirectoryError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub enum AdminError {
     Unavailable(#[from] Refused),
 }
 
-concur_core::debug_as_display!(AdminError);
+concur_base::debug_as_display!(AdminError);
 
 /// What the agent and the admin requests of one node share.
 #[derive(Debug)]

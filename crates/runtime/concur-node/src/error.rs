@@ -1,6 +1,6 @@
 //! The errors that prevent a node from starting, or stop it.
 
-use concur_core::{Corrupt, ErrorMessage, Remedy};
+use concur_base::{Corrupt, ErrorMessage, Remedy};
 use concur_store::dir::DirError;
 use concur_store::engine::EngineError;
 use concur_store::log::LogError;
@@ -93,7 +93,7 @@ pub enum NodeError {
     },
 }
 
-concur_core::debug_as_display!(NodeError);
+concur_base::debug_as_display!(NodeError);
 
 impl NodeError {
     /// The remedy that its message suggests.

@@ -13,7 +13,7 @@ pub(crate) mod token;
 
 pub use any::AnyHandle;
 pub use budget::{IN_FLIGHT_BYTES_MAX, InFlightBudget};
-pub use concur_core::ReadOptions;
+pub use concur_base::ReadOptions;
 pub use reply_budget::ReplyBudget;
 pub use service_requests::ServiceRequests;
 pub use session::Session;
@@ -21,7 +21,7 @@ pub use status::{GroupStatus, MemberStatus};
 pub use token::{ConfirmedTokenResult, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, Remedy, SessionId, StateLost, StateMachine, Wire};
+use concur_base::{Confirmation, Epoch, Footprint, GroupId, ReadToken, Remedy, SessionId, StateLost, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 pub use concur_replica::{
     BATCHES_IN_FLIGHT_MAX, ClientId, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
@@ -46,14 +46,14 @@ pub type ConfirmedResult = Result<(Reply, Option<Confirmation>), Refused>;
 #[non_exhaustive]
 pub enum ReconfigureError {
     /// The group rejected the change; it had no effect.
-    #[error("{}", concur_core::internal::with_remedy(.0, self.remedy()))]
+    #[error("{}", concur_base::helpers::with_remedy(.0, self.remedy()))]
     Change(#[from] ChangeError),
     /// This member could not process the request, or timed out.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-concur_core::debug_as_display!(ReconfigureError);
+concur_base::debug_as_display!(ReconfigureError);
 
 impl ReconfigureError {
     /// The remedy that its message suggests.
@@ -171,7 +171,7 @@ pub enum DefragmentError {
     Stopped,
 }
 
-concur_core::debug_as_display!(DefragmentError);
+concur_base::debug_as_display!(DefragmentError);
 
 /// Access to a group's state in the engine, including everything that this node had applied when it was requested.
 #[derive(Clone)]

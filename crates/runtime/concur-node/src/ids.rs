@@ -3,7 +3,7 @@
 //! Peer links use ids derived from names, so that a node can find its cluster before it has any data. Clients see the ids stored in the
 //! configuration. A cluster that was bootstrapped below feature level 4 stores none, and shows its link ids instead.
 
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_directory::{DIRECTORY_HISTORY_MAX, DIRECTORY_NAME};
 use concur_peers::{Configuration, Member};
 
@@ -77,5 +77,5 @@ pub fn restored_cluster_id(fingerprint: u64) -> u64 {
 /// FNV-1a over the strings, each followed by a terminator. Never returns 0.
 pub(crate) fn hash_strings<'t>(texts: impl Iterator<Item = &'t str>) -> u64 {
     let bytes = texts.flat_map(|text| text.bytes().chain([0xff]));
-    concur_core::internal::fnv1a(bytes).max(1)
+    concur_base::helpers::fnv1a(bytes).max(1)
 }

@@ -15,7 +15,7 @@ use crate::peers::LocalIdentity;
 use crate::random::random;
 use crate::round_trips::RoundTrips;
 use bytes::Bytes;
-use concur_core::{Corrupt, Rng, StateMachine};
+use concur_base::{Corrupt, Rng, StateMachine};
 use concur_directory::{CopyPosition, Seed};
 use concur_replica::{Output, RecoveredState, Replica, Settings};
 use concur_store::engine::RedbStoredState;

@@ -20,7 +20,7 @@ pub(crate) use prometheus_text::from_open_metrics;
 
 use crate::data_dir::sync_observer::SyncTarget;
 use buckets::DurationBuckets;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use process::ProcessMetrics;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::family::MetricConstructor;

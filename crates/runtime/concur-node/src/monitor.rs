@@ -19,7 +19,7 @@ use crate::metrics::recorders::{ResourceRecorder, measurement_time};
 use crate::metrics::{GroupSample, NodeMetrics, PeerMetrics, Scrape, from_open_metrics};
 use crate::monitor::certificate_watch::CertificateWatch;
 use crate::monitor::node_report::NodeReport;
-use concur_core::{GroupId, Phase};
+use concur_base::{GroupId, Phase};
 use concur_directory::Availability;
 use concur_http::probe::{self, HealthQuery, PLAIN_TEXT};
 use concur_http::{ResponseFuture, text_response};

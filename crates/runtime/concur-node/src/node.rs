@@ -33,7 +33,7 @@ use crate::kind::Kinds;
 use crate::monitor::Monitor;
 use crate::peers::{LocalIdentity, PeerTransport, Peers};
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
 use startup::{OpenedStorage, open_storage};

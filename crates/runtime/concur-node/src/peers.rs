@@ -14,7 +14,7 @@ mod peer_info;
 #[cfg(feature = "serve")]
 mod streams;
 
-use concur_core::{Health, Pieces};
+use concur_base::{Health, Pieces};
 use concur_network::LinkLoad;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

@@ -9,7 +9,7 @@ use crate::groups::control::{GroupError, NodeControl};
 use crate::groups::launcher::GroupLauncher;
 use crate::kind::{EntryScan, EntryVisitor, SealedCopy};
 use bytes::Bytes;
-use concur_core::{Corrupt, GroupId, StoredState};
+use concur_base::{Corrupt, GroupId, StoredState};
 use concur_directory::{CopyPosition, Seed};
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, epoch_start_entries, is_replica_key, machine_key, read_replica_entries, stored_key};

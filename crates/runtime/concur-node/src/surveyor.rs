@@ -14,7 +14,7 @@ use crate::monitor::Monitor;
 use crate::monitor::certificate_watch::CertificateWatch;
 use crate::monitor::node_report::own_region;
 use crate::queries::catalog::MeasurementsQuery;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode, WINDOW_MAX, Window};
 use concur_peers::Role;
 use futures_util::future::{join, join_all};

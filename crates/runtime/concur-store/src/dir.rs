@@ -23,7 +23,7 @@
 //! The lock does not work across machines that share a network file system, so keep the data directory on a local disk.
 
 use crate::FileLock;
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use std::collections::BTreeMap;
 use std::fs::{self, TryLockError};
 use std::io::{self, Write};

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concur_core::{EncodedEntries, GroupId};
+use concur_base::{EncodedEntries, GroupId};
 use thiserror::Error;
 
 pub use self::memory::MemoryEngine;
@@ -58,7 +58,7 @@ pub struct EngineError {
     pub message: String,
 }
 
-concur_core::debug_as_display!(EngineError);
+concur_base::debug_as_display!(EngineError);
 
 impl EngineError {
     const READ_OPERATION: &str = "read its file";
@@ -116,7 +116,7 @@ pub trait Engine: Send {
     /// entries. Durability is that of [`apply`](Self::apply) without `is_durable`.
     fn replace(&mut self, write: &GroupWrite) -> Result<(), EngineError>;
 
-    /// Updates the [stored index](concur_core::StateMachine::index_changes) of the group's current state, if this engine keeps one.
+    /// Updates the [stored index](concur_base::StateMachine::index_changes) of the group's current state, if this engine keeps one.
     fn write_index(&mut self, _group: GroupId, _batch: &WriteBatch) -> Result<(), EngineError> {
         Ok(())
     }

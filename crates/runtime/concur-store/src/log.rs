@@ -65,10 +65,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use bytes::Bytes;
-use concur_core::Pieces;
+use concur_base::Pieces;
 
 use crate::files::is_out_of_space;
-pub use concur_core::GroupId;
+pub use concur_base::GroupId;
 
 pub use self::deferred_disk::{DeferredDisk, DiskBatch};
 pub use self::disk::{AlignedBuffer, BLOCK_BYTES, Disk};

@@ -22,7 +22,7 @@ use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use thiserror::Error;
 
 /// The format version that this release writes, and the newest that it reads.

@@ -1,7 +1,7 @@
 //! A [`ConnectFailure`] says why a server gave no usable connection. That often shows whether the server is running.
 
 use crate::path_validation::format_date;
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use rustls::{AlertDescription, CertificateError};
 use std::error::Error;
 use std::io::{self, ErrorKind};

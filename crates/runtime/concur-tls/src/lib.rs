@@ -73,7 +73,7 @@ mod x509;
 
 use std::path::PathBuf;
 
-pub use concur_core::internal::address::{HTTPS, address, host_port, is_tls, unix_path, url};
+pub use concur_base::helpers::address::{HTTPS, address, host_port, is_tls, unix_path, url};
 #[cfg(feature = "connections")]
 pub use connect_failure::{ConnectCause, ConnectFailure};
 #[cfg(feature = "connections")]

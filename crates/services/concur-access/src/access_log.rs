@@ -1,7 +1,7 @@
 //! `AccessLog` records an operator's access to a tenant's data: in the node's log, and in the audit log if the directory has a quorum.
 
 use crate::namespaces::Namespaces;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_node::GroupEntry;
 use concur_node::log_loss::ACCESS_RECORD;
 use std::collections::HashMap;

@@ -9,7 +9,7 @@
 use crate::access_control::AccessControl;
 use crate::authorization::Caller;
 use crate::denial::{BackupRefusal, Denial};
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::RegionRule;
 use concur_node::log_loss::ACCESS_RECORD;
 use concur_node::{AdminError, DirectoryHandle, GroupEntry, SnapshotLabel};

@@ -10,7 +10,7 @@ use crate::protection::{Protection, catch_up_briefly};
 use crate::store_auth::{is_auth_enabled, read_auth};
 use crate::user_store::UserStore;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_directory::{Operator, OperatorRole};
 use concur_http::scheduling::{connection_id, pace_rejection};
 use concur_kv::{Account, Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};

@@ -1,7 +1,7 @@
 //! `Namespaces` finds a namespace on this node, or the nodes that have it. Its results follow the groups as they start, stop and move.
 
 use crate::denial::{Denial, MemberLocation, Referral};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{AuthVersion, Directory, Holder, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
 use concur_kv_service::StoreHandle;
 use concur_node::{AccessMode, AccessRules, CheckedCopy, DirectoryHandle, GroupEntry, Groups, NodeConfig};

@@ -5,7 +5,7 @@ use crate::denial::Denial;
 use crate::login::execute_as_node;
 use crate::store_auth::read_auth;
 use bytes::Bytes;
-use concur_core::{GroupId, MemberState};
+use concur_base::{GroupId, MemberState};
 use concur_directory::AdminRequest;
 use concur_kv::{Auth, AuthCommand, KvError};
 use concur_kv_service::{ROOT, StoreHandle, StoreRequestError};

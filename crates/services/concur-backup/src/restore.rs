@@ -39,8 +39,8 @@ pub use root_password::{RootPassword, read_password_line};
 pub use tree::{read_tree_snapshot, write_tree_snapshot};
 
 use bytes::Bytes;
-use concur_core::internal::with_remedy;
-use concur_core::{Corrupt, Epoch, GroupId, Remedy};
+use concur_base::helpers::with_remedy;
+use concur_base::{Corrupt, Epoch, GroupId, Remedy};
 use concur_node::join::{JoinRecord, added_namespaces};
 use concur_node::metadata_files::stored_namespaces;
 use concur_node::{HostedGroups, NodeError};
@@ -142,7 +142,7 @@ pub enum OfflineError {
     },
 }
 
-concur_core::debug_as_display!(OfflineError);
+concur_base::debug_as_display!(OfflineError);
 
 impl OfflineError {
     /// The remedy that its message suggests.

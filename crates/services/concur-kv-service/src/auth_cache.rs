@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Auth, AuthRevision, ROOT};
 use tokio::sync::watch;
 
@@ -248,7 +248,7 @@ mod tests {
         let mut kv = Kv::new(Config::default());
         cache.update_from(kv.auth());
         let entries: Vec<_> = store_with_auth().state_entries().collect();
-        concur_core::StateMachine::load(&mut kv, &mut entries.into_iter()).expect("the snapshot is valid");
+        concur_base::StateMachine::load(&mut kv, &mut entries.into_iter()).expect("the snapshot is valid");
         cache.update_from(kv.auth());
         assert!(cache.is_enabled());
         assign_token(&mut kv, "a.1");

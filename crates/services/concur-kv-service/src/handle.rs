@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, ReadToken, Span, Wire};
+use concur_base::{Confirmation, Epoch, Footprint, ReadToken, Span, Wire};
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::purge::ErasureCommand;
 use concur_kv::{Command, Kv};

@@ -7,7 +7,7 @@ use crate::tasks::{StoreTasks, StoreTasksOptions};
 use crate::transactions::ResolverTask;
 use crate::watch::{WatchHub, WatchLimits};
 use bytes::Bytes;
-use concur_core::{Corrupt, Ordering};
+use concur_base::{Corrupt, Ordering};
 use concur_kv::{Kv, Retention};
 use concur_node::handle::Handle;
 use concur_node::{Attachment, EntryScan, EntryVisitor, GroupContext, GroupOptions, Kind, Kinds, LocalReplica, Seed};

@@ -1,6 +1,6 @@
 //! The pacing and the reporting of the leader's lease expiry proposals.
 
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Command, DueLease, Kv, LeaseId, Reply};
 use concur_node::handle::Answer;
 use concur_node::requests::{Outcome, RequestLog, RequestRecord};

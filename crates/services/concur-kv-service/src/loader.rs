@@ -5,7 +5,7 @@
 //! reported a few chunks later, or at the end.
 
 use bytes::Bytes;
-use concur_core::{Corrupt, EncodedEntries, Loader, StoredState};
+use concur_base::{Corrupt, EncodedEntries, Loader, StoredState};
 use concur_kv::Kv;
 use std::panic::resume_unwind;
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 
 use crate::root_inheritance::{ROOT, ROOT_REFERENCE};
 use bytes::Bytes;
-use concur_core::{Corrupt, GroupId};
+use concur_base::{Corrupt, GroupId};
 use concur_kv::{AuthRevision, PortableAuth, PortableEntry};
 use concur_node::{Directory, RootHash};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 
 use crate::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Auth, AuthCommand, AuthRevision, Command, Kv};
 use concur_node::RootHash;
 use concur_node::handle::Level;

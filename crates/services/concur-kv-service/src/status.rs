@@ -1,6 +1,6 @@
 //! The status of a store and its members, as frontends report it.
 
-use concur_core::{Epoch, ReplicaId};
+use concur_base::{Epoch, ReplicaId};
 use concur_kv::AlarmKind;
 use concur_node::handle::{GroupStatus, MemberStatus};
 

@@ -16,7 +16,7 @@ use crate::status::alarm_name;
 use crate::transactions::{self, ResolverTask};
 use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
-use concur_core::{StateMachine, Wire};
+use concur_base::{StateMachine, Wire};
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AlarmKind, AuthRevision, AutoCompaction, Command, Kv, Retention, Revision};
 use concur_node::finding::{Cause, Finding};

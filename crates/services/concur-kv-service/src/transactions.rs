@@ -1,7 +1,7 @@
 //! A store's background work for transactions across namespaces. The leader runs the [`Resolver`], and leaves the steps that need the
 //! directory or another namespace to the node, as [`TransactionDuties`].
 
-use concur_core::Time;
+use concur_base::Time;
 use concur_kv::cross_txn::{
     CrossCommand, CrossStatus, FenceState, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, SNAPSHOT_LEVEL, StoreId,
 };

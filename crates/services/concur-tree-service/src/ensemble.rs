@@ -110,7 +110,7 @@ fn host_of(address: &str) -> Option<&str> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use concur_core::ReplicaId;
+    use concur_base::ReplicaId;
 
     /// The members of these lines, named by their ids.
     pub(crate) fn ensemble_of(lines: &[&str]) -> (Ensemble, Configuration) {

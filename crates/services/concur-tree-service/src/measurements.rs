@@ -4,7 +4,7 @@
 
 use crate::handle::TreeHandle;
 use crate::records::{describe_operation, user_name};
-use concur_core::{Level, Time};
+use concur_base::{Level, Time};
 use concur_measure::{Read, Write};
 use concur_node::handle::Refused;
 use concur_node::measurement_time;

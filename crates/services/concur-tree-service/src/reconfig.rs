@@ -8,7 +8,7 @@
 
 use crate::ensemble::{Ensemble, has_quorum_address, published_text, with_version};
 use crate::handle::TreeHandle;
-use concur_core::{Footprint, ReplicaId, Wire};
+use concur_base::{Footprint, ReplicaId, Wire};
 use concur_node::GroupEntry;
 use concur_node::handle::{Level, ReconfigureError, Refused};
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};

@@ -13,7 +13,7 @@ use crate::quorum_probe::{PROBE_TAG, QuorumProbe};
 use crate::reconfig::ReconfigJob;
 use crate::records::report_expiries;
 use bytes::Bytes;
-use concur_core::{Time, Wire};
+use concur_base::{Time, Wire};
 use concur_node::finding::{Cause, Finding};
 use concur_node::handle::{Answer, GroupStatus, Refused};
 use concur_node::{GroupContext, GroupTasks, LocalReplica, Urgency};

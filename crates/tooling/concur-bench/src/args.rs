@@ -103,7 +103,7 @@ pub fn parse_region(text: &str) -> Result<String, String> {
 
 /// Parses a duration with a unit. A bare number is rejected as ambiguous.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = concur_core::parse_duration(text).ok_or("expected a number with a unit, such as 500ms, 10s, 2m or 1h")?;
+    let duration = concur_base::parse_duration(text).ok_or("expected a number with a unit, such as 500ms, 10s, 2m or 1h")?;
     Some(duration).filter(|duration| *duration <= DURATION_MAX).ok_or_else(|| "the maximum duration is 24h".into())
 }
 
@@ -130,7 +130,7 @@ pub fn parse_count(text: &str) -> Result<usize, String> {
 
 /// Parses the size of a value.
 pub fn parse_value_bytes(text: &str) -> Result<usize, String> {
-    let bytes = concur_core::parse_size(text).filter(|bytes| *bytes <= 64 << 20);
+    let bytes = concur_base::parse_size(text).filter(|bytes| *bytes <= 64 << 20);
     bytes.map(|bytes| bytes as usize).ok_or_else(|| "expected a number of bytes, or a size such as 4KiB, at most 64 MiB".into())
 }
 

@@ -1,7 +1,7 @@
 //! Formats the report of a load run as plain text.
 
 use crate::measurement::{Latency, LoadReport};
-use concur_core::internal::{format_thousands, pluralise};
+use concur_base::helpers::{format_thousands, pluralise};
 use std::fmt::Write;
 
 /// Formats a load run as a few lines of text.

@@ -145,7 +145,7 @@ fn format_decimal(value: f64, decimals: usize) -> String {
     let text = format!("{:.decimals$}", value.abs());
     let (integer_digits, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let fraction = fraction.trim_end_matches('0');
-    let mut out = concur_core::internal::format_thousands(integer_digits);
+    let mut out = concur_base::helpers::format_thousands(integer_digits);
     if !fraction.is_empty() {
         out = out + "." + fraction;
     }

@@ -11,7 +11,7 @@ pub struct Error {
     message: String,
 }
 
-concur_core::debug_as_display!(Error);
+concur_base::debug_as_display!(Error);
 
 /// The kind of an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

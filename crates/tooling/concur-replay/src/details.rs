@@ -1,6 +1,6 @@
 //! The replicas' uncommitted entries and election timers, which the page of a scripted run draws.
 
-use concur_core::Instance;
+use concur_base::Instance;
 use concur_simulator::{EntryView, Observation, ObservationKind, ReplicaDetails};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

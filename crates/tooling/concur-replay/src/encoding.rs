@@ -5,7 +5,7 @@
 
 use crate::explanations::ballot_name;
 use crate::format::message_kind;
-use concur_core::Frontier;
+use concur_base::Frontier;
 use concur_simulator::{MachineStatus, Observation, ObservationKind};
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -102,7 +102,7 @@ fn abbreviate(text: &str) -> String {
 
 /// Encodes each lane of a frontier as `[applied below, start, end, start, end…]`.
 fn encode_lanes(frontier: &Frontier) -> String {
-    let bounds = |lane: &concur_core::Lane| [lane.below].into_iter().chain(lane.beyond.iter().flat_map(|r| [r.start, r.end])).collect();
+    let bounds = |lane: &concur_base::Lane| [lane.below].into_iter().chain(lane.beyond.iter().flat_map(|r| [r.start, r.end])).collect();
     let lanes: Vec<Vec<u64>> = frontier.lanes.iter().map(bounds).collect();
     format!("{lanes:?}").replace(' ', "")
 }

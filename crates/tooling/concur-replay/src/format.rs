@@ -1,6 +1,6 @@
 //! Formats text for pages and captions.
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use std::time::Duration;
 
 /// Escapes text for an HTML element or a quoted attribute.

@@ -14,7 +14,7 @@ mod strategy;
 
 use crate::format::escape_html;
 use crate::page::{html_document, paragraph};
-use concur_core::Strategy;
+use concur_base::Strategy;
 
 pub use custom::{Attempt, CustomScript, Playback, Request, Step};
 pub use playground::Playground;

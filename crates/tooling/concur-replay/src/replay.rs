@@ -3,7 +3,7 @@
 use crate::format::{escape_html, format_millis};
 use crate::page::{Page, Panel, paragraph};
 use crate::window::Window;
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use concur_simulator::{Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
 use std::collections::BTreeMap;
 use std::ops::Range;

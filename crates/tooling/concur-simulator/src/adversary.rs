@@ -5,7 +5,7 @@
 //! a decision. The node that reached the milestone is the *target*, and the next round usually leaves it outside the only quorum. A few
 //! rounds thus leave rival values at minorities, interrupt one recovery with another, or depose a leader that does not know it.
 //!
-//! The adversary knows no protocol. It sees only [`Inspection`](concur_core::Inspection), the effects, and the routes of messages. `plan`
+//! The adversary knows no protocol. It sees only [`Inspection`](concur_base::Inspection), the effects, and the routes of messages. `plan`
 //! generates the rounds, and `round` plays one. At the end all faults are healed, and the group must make progress and converge.
 
 mod plan;
@@ -14,7 +14,7 @@ mod round;
 use crate::core_cluster::CoreCluster;
 use crate::diagnosis::Diagnosis;
 use crate::schedule::Options;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use plan::{Plan, Round};
 use round::Adversary;
 

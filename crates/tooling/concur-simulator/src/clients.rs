@@ -12,7 +12,7 @@ use crate::world::client::{InflightRequest, PendingOp};
 use crate::world::events::Event;
 use crate::world::group::Group;
 use bytes::Bytes;
-use concur_core::{Epoch, Footprint, Frontier, GroupId, Level, Position, ReadToken, ReplicaId, SessionId, Span};
+use concur_base::{Epoch, Footprint, Frontier, GroupId, Level, Position, ReadToken, ReplicaId, SessionId, Span};
 use concur_replica::{Consistency, Refused, Reply, Request, SessionPosition};
 use std::time::Duration;
 

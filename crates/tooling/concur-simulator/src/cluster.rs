@@ -39,7 +39,7 @@ use crate::cluster::recorder::Recorder;
 use crate::cluster::trace::Trace;
 use crate::fault::Episode;
 use crate::schedule::Schedule;
-use concur_core::{Epoch, GroupId, Health, ReplicaId, Rng, Strategy, Time};
+use concur_base::{Epoch, GroupId, Health, ReplicaId, Rng, Strategy, Time};
 use concur_replica::{OutgoingMessage, Output, Settings};
 use std::collections::BTreeSet;
 use std::sync::Arc;

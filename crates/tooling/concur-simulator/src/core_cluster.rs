@@ -1,4 +1,4 @@
-//! `CoreCluster` is a small simulation of a protocol's cores alone. A *core* is an instance of the [`Protocol`](concur_core::Protocol);
+//! `CoreCluster` is a small simulation of a protocol's cores alone. A *core* is an instance of the [`Protocol`](concur_base::Protocol);
 //! here it has a minimal stand-in for the replica around it.
 //!
 //! Each step is one event at one core, so a test can inspect the cluster and inject a fault between any two. Records become durable after
@@ -20,7 +20,7 @@ use crate::cluster::trace::{StorageEvent, Trace};
 use crate::diagnosis::Diagnosis;
 use crate::panic_guard::{catch_panic, raise};
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     AnyInput, AnyProtocol, Batch, BatchId, BootCount, Config, Epoch, Footprint, Frontier, GroupId, Inspection, Instance, Mark, ModelDisk,
     QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng, Shortcuts, Strategy, Ticket, Time, TraceEvent, TraceEventKind, Value,
 };

@@ -4,7 +4,7 @@
 use crate::fault::Fault;
 use crate::outcome::Outcome;
 use crate::schedule::accepts_custom_quorums;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use std::collections::BTreeMap;
 use std::fmt;
 

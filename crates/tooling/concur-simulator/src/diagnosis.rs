@@ -7,7 +7,7 @@ use crate::observation::{Observation, ObservationKind};
 use crate::schedule::Schedule;
 use crate::shrink::ShrinkBudget;
 use crate::simulator::Simulator;
-use concur_core::{ReplicaId, TraceEvent, TraceEventKind};
+use concur_base::{ReplicaId, TraceEvent, TraceEventKind};
 
 /// The most lines of a diagram, including the replicas' final states.
 const DIAGRAM_LINES_MAX: usize = 30;

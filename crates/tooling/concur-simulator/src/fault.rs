@@ -1,6 +1,6 @@
 //! The kinds of fault that a schedule can contain. An *episode* is one interval during which a fault is active on some nodes.
 
-use concur_core::ReplicaSet;
+use concur_base::ReplicaSet;
 use std::fmt;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use crate::cluster::{ActiveEpisode, START_TIME};
 use crate::fault::Fault;
 use crate::world::World;
 use crate::world::events::Event;
-use concur_core::Health;
+use concur_base::Health;
 use concur_peers::FEATURE_LEVEL;
 use std::time::Duration;
 

@@ -30,7 +30,7 @@ pub use workload::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
 
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::Rng;
+use concur_base::Rng;
 
 /// A kind of state machine, with its workload and its checker.
 ///
@@ -45,7 +45,7 @@ pub trait Kind: Sync {
     /// The name that the machine's footprints use for key `number`, which is at most [`Group::keys`].
     ///
     /// With [`Ordering::PerKey`], the simulator orders commands by the keys that their footprints write, so each command must write at
-    /// least one of these keys. A machine whose footprints are all [`Everything`](concur_core::Footprint::Everything) can keep the default.
+    /// least one of these keys. A machine whose footprints are all [`Everything`](concur_base::Footprint::Everything) can keep the default.
     fn key(&self, number: u8) -> Bytes {
         Bytes::copy_from_slice(&[number])
     }

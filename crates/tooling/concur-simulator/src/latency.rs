@@ -21,7 +21,7 @@ use crate::schedule::{Network, Operation, OperationKind, Options, Schedule};
 use crate::store::{Ordering, StoreKind};
 use crate::world::World;
 use crate::world::client::Client;
-use concur_core::{BatchId, CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Time, TraceEventKind};
+use concur_base::{BatchId, CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Time, TraceEventKind};
 use std::time::Duration;
 
 /// Sites, and the round trips between them.

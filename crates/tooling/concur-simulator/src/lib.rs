@@ -87,7 +87,7 @@ pub use cluster::node::{Node, initial_incarnation, node_index, node_name};
 pub use cluster::recorder::Recorder;
 pub use cluster::trace::{Trace, describe_epoch};
 pub use cluster::{ActiveEpisode, Cluster, Mode, START_TIME};
-pub use concur_core::Rng;
+pub use concur_base::Rng;
 pub use coverage::Coverage;
 pub use diagnosis::Diagnosis;
 pub use fault::{Episode, Fault};

@@ -6,7 +6,7 @@
 //! time and varying round trips.
 
 use crate::latency::{Topology, WriteLatencies, measure_contended, measure_simultaneous, measure_uncontended, quorums};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use std::time::Duration;
 
 /// The papers' results for each published table of round trips, by the table's name.

@@ -31,6 +31,7 @@ pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, LoadFault, LoadRes
 /// ```
 /// # use concur_simulator as concur_sim;
 /// # use concur_decision::raft::Raft as MyProtocol;
+/// # use concur_base as concur_core;
 /// use concur_core::Strategy;
 /// use concur_sim::load::{Load, run};
 /// use std::time::Duration;

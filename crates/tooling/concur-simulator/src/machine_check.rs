@@ -17,7 +17,7 @@ use crate::checkers::ledger::Violation;
 use crate::panic_guard::{forbid_panics, ignore_panics};
 use crate::shrink::{BudgetMeter, ShrinkBudget};
 use bytes::Bytes;
-use concur_core::{ELAPSED_MS_MAX, Rng, StateMachine};
+use concur_base::{ELAPSED_MS_MAX, Rng, StateMachine};
 use rules::{Action, Rules, Step};
 use second_process::Role;
 use std::fmt;

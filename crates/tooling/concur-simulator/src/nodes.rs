@@ -18,7 +18,7 @@ use crate::schedule::Group;
 use crate::world::events::Event;
 use crate::world::membership_history::machine_name;
 use crate::world::{OrdinaryRun, World};
-use concur_core::{Epoch, Ordering, ReplicaId, Strategy};
+use concur_base::{Epoch, Ordering, ReplicaId, Strategy};
 use concur_replica::{OutgoingMessage, Output, Settings};
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ impl World<'_> {
             ));
         }
         if let Some(samples) = &mut self.run.retention_samples {
-            let concur_core::Inspection { retained: retained_instances, retained_bytes, .. } = driver.replica.inspect();
+            let concur_base::Inspection { retained: retained_instances, retained_bytes, .. } = driver.replica.inspect();
             samples.push(RetentionSample { at: self.now.since(START_TIME), node: node_index, retained_instances, retained_bytes });
         }
         self.check_leadership(group, node_index).map(drop)

@@ -2,7 +2,7 @@
 
 use crate::outcome::Outcome;
 use crate::schedule::Schedule;
-use concur_core::{Epoch, Frontier, Instance, Run};
+use concur_base::{Epoch, Frontier, Instance, Run};
 use std::time::Duration;
 
 /// One event of a recorded run.
@@ -128,7 +128,7 @@ pub struct ReplicaView {
     pub strategy: &'static str,
     /// Its role in the protocol, or in the group if it has no vote. During a pre-vote, that is "pre-candidate".
     pub role: &'static str,
-    /// See [`concur_core::Inspection::ballot`].
+    /// See [`concur_base::Inspection::ballot`].
     pub ballot: u64,
     /// The leader, if it knows one.
     pub leader: Option<usize>,
@@ -139,14 +139,14 @@ pub struct ReplicaView {
 }
 
 impl ReplicaView {
-    /// See [`concur_core::Inspection::is_leader`].
+    /// See [`concur_base::Inspection::is_leader`].
     pub fn is_leader(&self) -> bool {
         self.role == "leader"
     }
 }
 
 /// A replica's uncommitted entries and election timer after a step that changed them. Only a [`ScriptedRun`](crate::ScriptedRun) records
-/// these, from the protocol's [`DetailedInspection`](concur_core::DetailedInspection).
+/// these, from the protocol's [`DetailedInspection`](concur_base::DetailedInspection).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaDetails {
@@ -162,7 +162,7 @@ pub struct ReplicaDetails {
     pub election_deadline: Option<Duration>,
 }
 
-/// An [`UncommittedEntry`](concur_core::UncommittedEntry) with a name for its value.
+/// An [`UncommittedEntry`](concur_base::UncommittedEntry) with a name for its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EntryView {

@@ -16,7 +16,7 @@ use crate::world::World;
 use crate::world::events::Event;
 use crate::world::membership_history::machine_name;
 use crate::world::operator::PendingChange;
-use concur_core::{ReplicaId, Wire};
+use concur_base::{ReplicaId, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome};
 use concur_replica::{Refused, Reply, Request};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Converts panics into violations.
 
 use crate::checkers::ledger::Violation;
-use concur_core::StateLost;
+use concur_base::StateLost;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Once;

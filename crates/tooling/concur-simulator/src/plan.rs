@@ -4,7 +4,7 @@
 //! regardless of the outcome of earlier changes, and shrinking can remove any of them from a failing run.
 
 use crate::fault::Fault;
-use concur_core::Rng;
+use concur_base::Rng;
 use std::fmt;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 
 use crate::latency::Topology;
 use crate::load::{self, Clients, Load, LoadError};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use std::time::Duration;
 
 /// The other writer's mean number of puts during the longest round trip.

@@ -17,7 +17,7 @@ use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::overload_state::OverloadState;
 use crate::{Outcome, Verdict};
-use concur_core::Level;
+use concur_base::Level;
 
 /// Runs a schedule in virtual time, and checks every invariant.
 ///

@@ -14,7 +14,7 @@ pub use local_reads::seed_has_local_reads;
 use crate::fault::{Episode, Fault};
 use crate::plan::PlannedChange;
 use crate::store::Ordering;
-use concur_core::{Level, Protocol, ReplicaId, ReplicaSet, Rng, Strategy};
+use concur_base::{Level, Protocol, ReplicaId, ReplicaSet, Rng, Strategy};
 use concur_network::Fanout;
 use concur_peers::{FEATURE_LEVEL, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL};
 use std::fmt;
@@ -132,11 +132,11 @@ pub struct Tuning {
     pub heartbeat: Duration,
     /// The election timeout.
     pub election: Duration,
-    /// [`concur_core::Config::window_max`].
+    /// [`concur_base::Config::window_max`].
     pub window_max: usize,
-    /// [`concur_core::Config::message_bytes_max`].
+    /// [`concur_base::Config::message_bytes_max`].
     pub message_bytes_max: usize,
-    /// [`concur_core::Config::retained_bytes_max`].
+    /// [`concur_base::Config::retained_bytes_max`].
     pub retained_bytes_max: usize,
     /// [`concur_replica::Settings::batches_in_flight_max`].
     pub batches_in_flight_max: usize,
@@ -324,7 +324,7 @@ impl Schedule {
     }
 
     /// The time from `now` until a client's next operation. If groups can sleep, all clients work in the first quarter of each cycle.
-    pub(crate) fn think_time(&self, planned: Duration, now: concur_core::Time) -> Duration {
+    pub(crate) fn think_time(&self, planned: Duration, now: concur_base::Time) -> Duration {
         if self.sleep_after().is_none() {
             return planned;
         }
@@ -334,7 +334,7 @@ impl Schedule {
     }
 
     /// The retention that a node's memory budget leaves a replica, if it changes at this time. This has its own RNG.
-    pub(crate) fn retention_change(&self, now: concur_core::Time) -> Option<usize> {
+    pub(crate) fn retention_change(&self, now: concur_base::Time) -> Option<usize> {
         let mut rng = (self.seed % 16 == 13 && self.has_faults()).then(|| Rng::new(self.seed ^ now.0))?;
         rng.chance(20_000).then(|| self.tuning.retained_bytes_max >> rng.below(8))
     }

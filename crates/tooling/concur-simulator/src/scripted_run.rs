@@ -15,7 +15,7 @@ use crate::store::{Ordering, StoreKind};
 use crate::world::World;
 use crate::world::client::Client;
 use bytes::Bytes;
-use concur_core::{Level, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{Level, ReplicaId, ReplicaSet, Strategy};
 use std::time::Duration;
 
 /// A recorded run of one group that the caller drives.

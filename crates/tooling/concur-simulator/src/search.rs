@@ -6,7 +6,7 @@
 mod explorer;
 
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     Batch, BatchId, BootCount, Footprint, Protocol, QuorumRule, QuorumSystem, ReconfigEntry, ReplicaId, ReplicaSet, Shortcuts, Value,
 };
 use explorer::Explorer;
@@ -21,6 +21,7 @@ const WALK_STEPS_MAX: usize = 200;
 /// ```
 /// # use concur_simulator as concur_sim;
 /// # use concur_decision::raft::Raft as MyProtocol;
+/// # use concur_base as concur_core;
 /// use concur_core::ReplicaId;
 /// use concur_sim::search::{SearchCase, search, write_submission};
 ///
@@ -178,7 +179,7 @@ pub struct Counterexample {
     pub schedule: Vec<String>,
 }
 
-concur_core::debug_as_display!(Counterexample);
+concur_base::debug_as_display!(Counterexample);
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

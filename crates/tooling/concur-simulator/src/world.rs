@@ -27,7 +27,7 @@ use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::lease_holder::LeaseHolder;
 use crate::world::overload_state::OverloadState;
-use concur_core::{BatchId, ReplicaId, ReplicaSet, Time};
+use concur_base::{BatchId, ReplicaId, ReplicaSet, Time};
 use std::collections::BTreeMap;
 
 pub(crate) type World<'a> = Cluster<'a, OrdinaryRun<'a>>;

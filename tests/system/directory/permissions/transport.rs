@@ -2,8 +2,8 @@
 
 use super::TREE;
 use bytes::Bytes;
+use concur_base::Wire;
 use concur_client::kv::{Answer, Reply};
-use concur_core::Wire;
 use concur_kv::cross_txn::CrossReply;
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::{pipeline_reply::Event, pipeline_request::Action};

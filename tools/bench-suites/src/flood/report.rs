@@ -1,6 +1,6 @@
 //! The report of `cargo xtask bench flood`, and its tables.
 
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

@@ -4,8 +4,8 @@
 
 use concur_backup::FileOptions;
 use concur_backup::fuzzing::{count_unapplied_entries, import_etcd_file};
+use concur_base::wire::put_varint;
 use concur_bolt::{BoltError, PAGE_BYTES, Reader, Writer};
-use concur_core::wire::put_varint;
 use concur_kv::Ordering;
 use concur_parser_fuzz::input::{join, pad_blocks, split, trim_blocks};
 use concur_parser_fuzz::store;

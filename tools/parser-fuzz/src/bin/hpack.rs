@@ -90,7 +90,7 @@ fn skip_field(rest: &mut &[u8]) -> Option<()> {
 
 fn take_integer(rest: &mut &[u8], mask: u8) -> Option<usize> {
     let first = rest.split_off_first()? & mask;
-    let more = if first == mask { concur_core::wire::take_varint(rest)? } else { 0 };
+    let more = if first == mask { concur_base::wire::take_varint(rest)? } else { 0 };
     usize::try_from(more).ok()?.checked_add(first.into())
 }
 

@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_kv::{Ordering, state_summary};
 use concur_parser_fuzz::input::{join, split};
 use concur_parser_fuzz::store;

@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use concur_core::{EncodedEntries, Footprint, Mark, Protocol, RangeSet, ReadToken, Value, Wire};
+use concur_base::{EncodedEntries, Footprint, Mark, Protocol, RangeSet, ReadToken, Value, Wire};
 use concur_kv::{Account, Command, Ordering, Query, Reply};
 use concur_parser_fuzz::round_trip::{check, check_envelope, check_normalized, find_variants};
 use concur_parser_fuzz::store;

@@ -3,8 +3,8 @@
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
-use concur_core::Time;
-use concur_core::wire::Wire;
+use concur_base::Time;
+use concur_base::wire::Wire;
 use concur_tree::{Acl, Command, Identity, Tree};
 use concur_zookeeper::codec::{ConnectRequest, Create, FRAME_BYTES_MAX, Framer, Input, ReconfigRequest, Request, SetWatches};
 use concur_zookeeper::{ConnectionId, Effect, MemberInfo, Peer, ReconfigError, SaslUsers, Server, ServerConfig};

@@ -6,7 +6,7 @@ use super::ledger::{LEASE_MS, require};
 use crate::single_group::SingleGroupExt;
 use crate::single_group::{GROUP, REQUEST_TIMEOUT};
 use bytes::Bytes;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_replica::{Consistency, Event as ReplicaEvent, Request, RequestId};
 use concur_simulator::{START_TIME, Violation};
 use concur_typed::{Claim, ClaimedEffect, CollectionQuery, Encoded, EventPage, OutboxCommand, Rejection};

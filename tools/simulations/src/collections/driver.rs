@@ -7,7 +7,7 @@ use crate::collections::clients::ClientsExt;
 use crate::script::Turns;
 use crate::single_group::SingleGroupExt;
 use crate::single_group::{GROUP, REBUILD_INTERVAL, SingleGroup, SingleGroupMode};
-use concur_core::{DEADLINE_TOLERANCE_MS, Epoch, ReplicaId, StateMachine, Strategy};
+use concur_base::{DEADLINE_TOLERANCE_MS, Epoch, ReplicaId, StateMachine, Strategy};
 use concur_replica::{MemberState, Output, RequestId, Settings};
 use concur_simulator::{
     ActiveEpisode, ChainHistory, Cluster, Fault, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, Node, StateEntries,

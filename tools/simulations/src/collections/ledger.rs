@@ -1,7 +1,7 @@
 //! `Ledger` checks timers and effects against the application's journal.
 
 use super::application::{Command, Entry, FIRST_SENDING_KEY, KEY_COUNT, OUTBOX_LIMIT, PANICKING_KEY};
-use concur_core::Time;
+use concur_base::Time;
 use concur_simulator::{Pending, Violation};
 use concur_typed::{Claim, ClaimedEffect, EffectId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@ use crate::script::{Script, Turns};
 use crate::single_group::GROUP;
 use crate::single_group::SingleGroupExt;
 use crate::suite::{ScriptOutcome, Suite};
-use concur_core::{Rng, StateMachine};
+use concur_base::{Rng, StateMachine};
 use concur_simulator::Fault::*;
 use concur_simulator::{Cluster, Options, Pending, Verdict, Violation, catch_panic, node_index};
 use easy_ext::ext;

@@ -15,8 +15,8 @@ use crate::namespaces::succession::SuccessionExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
-use concur_core::internal::CollectMap;
-use concur_core::{Footprint, GroupId, Health, Phase, ReplicaId, ReplicaSet, Wire};
+use concur_base::helpers::CollectMap;
+use concur_base::{Footprint, GroupId, Health, Phase, ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
     Agent, Command, Directory, HostedRecord, HostingState, Job, JobId, LocalNode, Operation, RunningGroup, SuccessionStep,
 };
@@ -459,7 +459,7 @@ pub(super) impl World<'_> {
         let reaches = |peer: usize| peer == node || self.nodes[node].reaches(peer);
         let running_group = |local: &HostedReplica, replica: &Replica<InstrumentedMachine>| RunningGroup {
             name: local.name.clone(),
-            is_per_key: replica.settings().order == concur_core::Ordering::Partial,
+            is_per_key: replica.settings().order == concur_base::Ordering::Partial,
             configuration: replica.settings().configuration.clone(),
             is_leader: is_leader(replica, |id| reaches(local.nodes_by_id[id])),
             is_removed: replica.is_removed(),

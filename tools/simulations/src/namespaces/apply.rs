@@ -32,7 +32,7 @@ use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_ID, World};
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
-use concur_core::{GroupId, Rng};
+use concur_base::{GroupId, Rng};
 use concur_directory::apply::ClusterSpec;
 use concur_directory::{AdminRequest, Command};
 use concur_peers::Configuration;

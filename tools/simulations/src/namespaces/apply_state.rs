@@ -1,7 +1,7 @@
 //! The state of a run with [applies](super::apply): its operators, and the bounds that their consents have set.
 
 use crate::script::Turns;
-use concur_core::{Epoch, GroupId, Time};
+use concur_base::{Epoch, GroupId, Time};
 use concur_directory::apply::{ChangePlan, ClusterSpec, Consent, Rollout, Subject};
 use concur_directory::{ClusterView, DirectoryRequest};
 use concur_peers::Change;

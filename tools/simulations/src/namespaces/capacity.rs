@@ -8,7 +8,7 @@ use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::process::ProcessExt;
 use crate::namespaces::run::{LONG_TIMEOUT, new_script};
 use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_ID, World};
-use concur_core::{Rng, Strategy};
+use concur_base::{Rng, Strategy};
 use concur_directory::{AdminRequest, Directory, NODES_MAX};
 use concur_simulator::kind::Ordering;
 use concur_simulator::load::Cost;

@@ -5,7 +5,7 @@ use crate::namespaces::host::Waiter;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{REQUEST_TIMEOUT, World};
-use concur_core::{Footprint, GroupId};
+use concur_base::{Footprint, GroupId};
 use concur_execution::Consistency;
 use concur_replica::Request;
 use concur_simulator::Violation;

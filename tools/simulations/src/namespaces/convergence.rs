@@ -5,7 +5,7 @@ use crate::namespaces::node_list::NodeListExt;
 use crate::namespaces::residency::is_inside;
 use crate::namespaces::world::World;
 use crate::namespaces::world::WorldExt;
-use concur_core::{GroupId, StateMachine};
+use concur_base::{GroupId, StateMachine};
 use concur_directory::{Availability, Directory, Holder, Lifecycle, Namespace, NodeState, next_directory_change, plan};
 use concur_peers::{Configuration, Member};
 use concur_replica::Replica;

@@ -4,7 +4,7 @@ use crate::namespaces::agent::AgentExt;
 use crate::namespaces::succession::SuccessionExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, World, directory_of};
-use concur_core::{Epoch, GroupId, StateMachine};
+use concur_base::{Epoch, GroupId, StateMachine};
 use concur_directory::{Author, Directory, DirectoryReport};
 use concur_peers::Configuration;
 use concur_replica::stored_key;

@@ -26,7 +26,7 @@ use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_NAME, World};
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
-use concur_core::{GroupId, Rng};
+use concur_base::{GroupId, Rng};
 use concur_directory::{AdminRequest, Lifecycle};
 use concur_simulator::kind::Ordering;
 use concur_simulator::{Fault, Options, Outcome, Pending, Violation};

@@ -15,7 +15,7 @@ use crate::namespaces::residency::ResidencyExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, NamespaceRun, World};
 use bytes::Bytes;
-use concur_core::{BootCount, Epoch, GroupId, Health, Ordering, ReplicaId, Strategy};
+use concur_base::{BootCount, Epoch, GroupId, Health, Ordering, ReplicaId, Strategy};
 use concur_directory::Directory;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Event as ReplicaEvent, Output, Request, RequestId, Settings};

@@ -3,7 +3,7 @@
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::operator::update;
 use crate::namespaces::world::{Event, PRIMARY_ID, World};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{AdminRequest, NodeState};
 use concur_simulator::{ActiveEpisode, Episode, Fault, Mode, Violation, group_index, node_name};
 use easy_ext::ext;

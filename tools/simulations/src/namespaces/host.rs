@@ -1,7 +1,7 @@
 //! `Host` is what a node has beyond the cluster's machine: its identity, its record of hosted groups, and its agent.
 
 use crate::namespaces::machine::WriteId;
-use concur_core::{GroupId, ReplicaId, Time};
+use concur_base::{GroupId, ReplicaId, Time};
 use concur_directory::{AdminRequest, Agent, Availability, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
 use concur_peers::{Configuration, DiskReport, Newcomer};
 use concur_replica::RequestId;

@@ -5,7 +5,7 @@ use crate::namespaces::machine::WriteId;
 use crate::namespaces::quorums::CountedQuorums;
 use crate::namespaces::residency::Copies;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Value, Wire};
+use concur_base::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Value, Wire};
 use concur_directory::{Command, Directory, HostedRecord, Placement, SeedSource, SuccessionStep};
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};

@@ -8,7 +8,7 @@ use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::operator::{NAMES, update};
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{REQUEST_TIMEOUT, World};
-use concur_core::{Footprint, GroupId, Phase, ReplicaSet};
+use concur_base::{Footprint, GroupId, Phase, ReplicaSet};
 use concur_peers::LOCAL_READS_MS_MAX;
 use concur_replica::{Consistency, Request};
 use concur_simulator::{Violation, seed_has_local_reads};

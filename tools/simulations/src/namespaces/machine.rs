@@ -1,7 +1,7 @@
 //! The state machines of a run: the real directory, stores and trees, and the writes that clients send to them.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_directory::{DIRECTORY_NAME, Directory, HostedRecord};
 use concur_simulator::kind::{Kind, Ordering, StoreKind};
 use concur_simulator::{InstrumentedMachine, new_store, put_all};

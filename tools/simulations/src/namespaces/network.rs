@@ -2,7 +2,7 @@
 
 use crate::namespaces::world::World;
 use crate::namespaces::world::WorldExt;
-use concur_core::{GroupId, Health};
+use concur_base::{GroupId, Health};
 use concur_replica::{Event as ReplicaEvent, PeerIdentity};
 use concur_simulator::{Fault, InflightMessage, Violation, group_index, node_name};
 use easy_ext::ext;

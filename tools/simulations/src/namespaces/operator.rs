@@ -7,7 +7,7 @@ use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::{REGIONS, is_inside};
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, PRIMARY_ID, World, directory_of};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{
     AdminRequest, Availability, Command, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
 };

@@ -7,7 +7,7 @@ use crate::namespaces::host::{DIRECTORY_ID, Host};
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, FOUNDER_COUNT, PRIMARY_ID, PRIMARY_NAME, World};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_directory::{AdminRequest, Agent, DiskId, HostedRecord, HostingState, Lineage, LocalNode, may_join_with_empty_disk};
 use concur_peers::{Configuration, Member, Newcomer};
 use concur_simulator::{LocalGroup, Violation, group_id, node_name};

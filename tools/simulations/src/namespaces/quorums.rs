@@ -2,7 +2,7 @@
 //!
 //! This finds a wrong grant even in a run whose timing never turns it into two decisions.
 
-use concur_core::{Epoch, Phase, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{Epoch, Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_replica::{MemberState, Settings};
 use concur_simulator::Violation;
 use std::collections::{BTreeMap, BTreeSet};

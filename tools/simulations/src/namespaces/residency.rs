@@ -6,7 +6,7 @@ use crate::namespaces::host::Host;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{PRIMARY_ID, World};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_directory::{CopyState, History};
 use concur_peers::Configuration;
 use concur_replica::Output;

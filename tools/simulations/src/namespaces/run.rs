@@ -16,7 +16,7 @@ use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_NAME, World};
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::ScriptOutcome;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_simulator::kind::Ordering;
 use concur_simulator::{Cluster, Fault, Options, Verdict, Violation, catch_panic};
 use easy_ext::ext;

@@ -4,7 +4,7 @@ use crate::namespaces::driver::DriverExt;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::World;
 use crate::namespaces::world::WorldExt;
-use concur_core::{GroupId, Ordering};
+use concur_base::{GroupId, Ordering};
 use concur_directory::{Command, CopyPosition, HostingState, Seed, SuccessionStep};
 use concur_peers::Configuration;
 use concur_replica::{RecoveredState, epoch_start_entries, machine_key, replay_log};

@@ -4,7 +4,7 @@ use crate::namespaces::apply_state::{ApplyRun, Order};
 use crate::namespaces::host::{Backup, ForeignDisk, Host, JobKey, Waiter};
 use crate::namespaces::ledger::Ledger;
 use bytes::Bytes;
-use concur_core::{GroupId, Strategy};
+use concur_base::{GroupId, Strategy};
 use concur_directory::{AdminRequest, Directory};
 use concur_peers::Configuration;
 use concur_replica::Replica;
@@ -123,7 +123,7 @@ pub(super) impl World<'_> {
 
     /// Whether the stores are ordered per key.
     fn is_per_key(&self) -> bool {
-        self.schedule.ordering == Ordering::PerKey && self.schedule.strategy.traits.order == concur_core::Ordering::Partial
+        self.schedule.ordering == Ordering::PerKey && self.schedule.strategy.traits.order == concur_base::Ordering::Partial
     }
 
     /// The strategy of a group that has never switched.

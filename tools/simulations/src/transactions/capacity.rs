@@ -4,8 +4,8 @@ use super::turn_waiters::TurnWaiters;
 use super::world::{store_id, store_of};
 use crate::script::Script;
 use bytes::Bytes;
-use concur_core::internal::CollectMap;
-use concur_core::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
+use concur_base::helpers::CollectMap;
+use concur_base::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
 use concur_directory::{Directory, DirectoryError, DirectoryRequest, Environment, KeyspaceChange, NODES_MAX, NewRoute, RequestInternals};
 use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions,
@@ -366,7 +366,7 @@ impl<'a> Mode<'a> for CapacityRun {
 
     fn prepare_replica(world: &mut World, shard: usize, node: usize) -> Option<(Settings, InstrumentedMachine)> {
         let settings = world.nodes[node].groups[shard].may_start.then(|| world.settings_by_name(shard, node))?;
-        let settings = Settings { is_bootstrap: true, is_recording_decisions: false, order: concur_core::Ordering::Total, ..settings };
+        let settings = Settings { is_bootstrap: true, is_recording_decisions: false, order: concur_base::Ordering::Total, ..settings };
         Some((settings, InstrumentedMachine::wrap(new_store(Ordering::Total), None).with_locks()))
     }
 

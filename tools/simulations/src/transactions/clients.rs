@@ -7,7 +7,7 @@ use crate::transactions::keyspace::KeyspaceExt;
 use crate::transactions::network::NetworkExt;
 use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
-use concur_core::{Footprint, SessionId, Wire};
+use concur_base::{Footprint, SessionId, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, CutStep};
 use concur_kv::{Account, Answer, KvError, Query, RangeQuery, Reply};
 use concur_replica::{Consistency, Request, SessionPosition};

@@ -9,7 +9,7 @@ use super::world::{Operation, Stage, Style, Transaction, World, store_id, store_
 use crate::transactions::network::NetworkExt;
 use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Guard, PartResult, SNAPSHOT_LEVEL, Step, TrackedPart, TxnId, TxnOutcome,
 };

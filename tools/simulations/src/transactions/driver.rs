@@ -5,7 +5,7 @@ use super::world::{Event, MACHINE_COUNT, Operation, REQUEST_TIMEOUT, Sender, Tra
 use crate::transactions::clients::ClientsExt;
 use crate::transactions::keyspace::KeyspaceExt;
 use crate::transactions::network::NetworkExt;
-use concur_core::{Epoch, Ordering as ApplyOrder, ReplicaId, Strategy, Wire};
+use concur_base::{Epoch, Ordering as ApplyOrder, ReplicaId, Strategy, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Resolver, ResolverAction};
 use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Command, Ordering, Reply};

@@ -10,7 +10,7 @@ use crate::transactions::coordination::CoordinationExt;
 use crate::transactions::network::NetworkExt;
 use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, Route, ShardAssignment, ShardRange, WatchCursor, shard_index};
 use concur_kv::{Answer, Command, DeleteRange, Op, Put, Query, RangeQuery, Reply, Revision, SortOrder, Txn};

@@ -2,7 +2,7 @@
 
 use super::reference::{EXPIRING, MARKER, Reads, Reference, reads_of};
 use bytes::Bytes;
-use concur_core::{Footprint, StateMachine, Wire};
+use concur_base::{Footprint, StateMachine, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome, is_large_part};
 use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Account, Command, DeleteRange, DueLease, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};

@@ -2,7 +2,7 @@
 
 use super::world::{Event, Operation, REQUEST_TIMEOUT, Sender, World, store_id, store_of};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, InquiryAnswer};
 use concur_kv::{Account, AuthRevision};
 use concur_replica::{Event as ReplicaEvent, Request, RequestId};

@@ -11,7 +11,7 @@ use crate::transactions::driver::DriverExt;
 use crate::transactions::keyspace::KeyspaceExt;
 use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
-use concur_core::{Ordering as ApplyOrder, ReplicaId, Rng};
+use concur_base::{Ordering as ApplyOrder, ReplicaId, Rng};
 use concur_kv::cross_txn::{CrossCommand, ResolverOptions};
 use concur_kv::{Account, Ordering};
 use concur_peers::{Configuration, Member};

@@ -1,6 +1,6 @@
 //! `TurnWaiters` stands in for a server's frontend, which answers `AwaitTurn` from its member's state, without the log.
 
-use concur_core::Time;
+use concur_base::Time;
 use concur_kv::Kv;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Turn};
 use concur_replica::{Request, RequestId};

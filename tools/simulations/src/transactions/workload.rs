@@ -7,7 +7,7 @@ use crate::transactions::coordination::CoordinationExt;
 use crate::transactions::keyspace::KeyspaceExt;
 use crate::transactions::network::NetworkExt;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::Account;
 use concur_kv::cross_txn::{Age, CrossCommand, Cut, Guard, SNAPSHOT_LEVEL, TxnId};
 use concur_kv::purge::{ErasureCommand, ErasureRequest};

@@ -5,7 +5,7 @@ use super::ledger::Ledger;
 use super::turn_waiters::TurnWaiters;
 use crate::script::Turns;
 use bytes::Bytes;
-use concur_core::{Epoch, ReplicaId, Strategy, Time};
+use concur_base::{Epoch, ReplicaId, Strategy, Time};
 use concur_kv::cross_txn::{Age, Coordinator, Cut, Inquiry, PartResult, Resolver, ResolverOptions, StoreId, TxnId};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
 use concur_kv::{KeyValue, Kv, Ordering, RangeQuery, Txn};

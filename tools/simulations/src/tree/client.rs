@@ -12,7 +12,7 @@ use crate::tree::workload::LOCK_PATH;
 use crate::tree::workload::WorkloadExt;
 use crate::tree::world::WorldExt;
 use crate::tree::world::{Event, Phase, World};
-use concur_core::Time;
+use concur_base::Time;
 use concur_simulator::{Violation, node_name};
 use concur_tree::{Outcome, TreeError, Write};
 use easy_ext::ext;

@@ -2,7 +2,7 @@
 
 use crate::tree::request::{Request, Session};
 use crate::tree::watches::WatchSet;
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::Zxid;
 use std::collections::VecDeque;
 

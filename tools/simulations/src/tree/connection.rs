@@ -1,7 +1,7 @@
 //! The state of a simulated connection between a client and a member.
 
 use crate::tree::request::{Request, Response, Session};
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::Zxid;
 use std::collections::VecDeque;
 use std::time::Duration;

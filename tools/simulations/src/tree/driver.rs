@@ -8,7 +8,7 @@ use crate::tree::frontend::FrontendExt;
 use crate::tree::machine::ObservedTree;
 use crate::tree::network::NetworkExt;
 use crate::tree::world::{Event, TreeRun, World};
-use concur_core::{Epoch, ReplicaId, Strategy};
+use concur_base::{Epoch, ReplicaId, Strategy};
 use concur_replica::{Output, Settings};
 use concur_simulator::{ActiveEpisode, InflightMessage, InstrumentedMachine, MachineRecords, Mode, Violation};
 

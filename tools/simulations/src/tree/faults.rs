@@ -4,7 +4,7 @@ use crate::single_group::REBUILD_INTERVAL;
 use crate::single_group::SingleGroupExt;
 use crate::tree::world::WorldExt;
 use crate::tree::world::{Backup, Event, GROUP, World, tree_of};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_simulator::{ActiveEpisode, Episode, Fault, Mode, Violation};
 use easy_ext::ext;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::tree::network::NetworkExt;
 use crate::tree::wire;
 use crate::tree::world::{Event, Frontend, GROUP, World, tree_of};
 use bytes::Bytes;
-use concur_core::Time;
+use concur_base::Time;
 use concur_replica::{ClientId, CommandOptions, Event as ReplicaEvent, MemberState, Output, Priority, Refused, Request, RequestId};
 use concur_simulator::kind::OpId;
 use concur_simulator::{Fault, Violation, mix};

@@ -8,7 +8,7 @@ use crate::tree::model::{Context, Model, Trigger};
 use crate::tree::ordering::ConnectionHistory;
 use crate::tree::request::Request;
 use bytes::Bytes;
-use concur_core::{Time, Wire};
+use concur_base::{Time, Wire};
 use concur_simulator::{ApplyRecord, ChainHistory, Violation, chain_divergence};
 use concur_tree::{Command, JournalEntry, JournalEvent, Operation, Outcome, Reply, TreeError, Zxid};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! `ObservedTree` is the real tree, with a record of the steps in which its zxid rose.
 
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
 use concur_simulator::InstrumentedMachine;
 use concur_tree::{JournalEntry, Tree, Zxid};
 use std::cell::RefCell;

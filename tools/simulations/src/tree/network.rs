@@ -6,7 +6,7 @@ use crate::tree::frontend::FrontendExt;
 use crate::tree::ordering::ConnectionHistory;
 use crate::tree::request::Response;
 use crate::tree::world::{Event, World};
-use concur_core::Time;
+use concur_base::Time;
 use concur_simulator::Violation;
 use easy_ext::ext;
 use std::collections::VecDeque;

@@ -6,7 +6,7 @@
 use crate::tree::ledger::{Ledger, SessionState};
 use crate::tree::request::{Reply, Request, Response, WatchKind};
 use crate::tree::watches::EventChecker;
-use concur_core::Time;
+use concur_base::Time;
 use concur_simulator::Violation;
 use concur_tree::{Outcome, TreeError, Zxid};
 use std::collections::VecDeque;

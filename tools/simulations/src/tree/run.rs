@@ -10,7 +10,7 @@ use crate::tree::frontend::ensemble_text;
 use crate::tree::request::Request;
 use crate::tree::wire::without_dates;
 use crate::tree::world::{CLIENTS_MAX, Event, GROUP, Phase, TreeRun, World, tree_of};
-use concur_core::{Rng, StateMachine};
+use concur_base::{Rng, StateMachine};
 use concur_simulator::{Cluster, Fault, Options, Pending, Verdict, Violation, catch_panic, node_index};
 use concur_tree::Read;
 use easy_ext::ext;

@@ -7,7 +7,7 @@ use crate::tree::client_state::Client;
 use crate::tree::connection::Connection;
 use crate::tree::ledger::Ledger;
 use crate::tree::machine::ObservedTree;
-use concur_core::{Rng, Time};
+use concur_base::{Rng, Time};
 use concur_peers::Configuration;
 use concur_replica::RequestId;
 use concur_simulator::{Cluster, ModeEvent, Node, StateEntries};

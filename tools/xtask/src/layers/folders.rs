@@ -11,8 +11,8 @@ const LAYERS: [&str; 6] = ["consensus", "machines", "runtime", "services", "fron
 /// The crates at the top of `crates/`, where users' paths find them.
 const TOP_CRATES: [&str; 9] =
     ["concur", "concur-cli", "concur-client", "concur-core", "concur-etcd", "concur-lab", "concur-proto", "concur-sim", "concur-viz"];
-/// Those that every layer may use.
-const BASE_CRATES: [&str; 2] = ["concur-core", "concur-proto"];
+/// The one that every layer may use.
+const SHARED_CRATE: &str = "concur-proto";
 
 /// The source folders that are grouped by capability, each with its package.
 const GROUPED_FOLDERS: [(&str, &str); 5] =
@@ -35,7 +35,7 @@ fn find_upward_edges(layers: &BTreeMap<String, usize>, dependencies: &BTreeMap<S
         for dependency in dependencies[name].iter().filter(|dependency| dependency.starts_with("concur")) {
             let is_allowed = match layers.get(dependency) {
                 Some(&dependency_layer) => dependency_layer <= layer,
-                None => BASE_CRATES.contains(&dependency.as_str()) || LAYERS[layer] == "tooling",
+                None => dependency == SHARED_CRATE || LAYERS[layer] == "tooling",
             };
             if !is_allowed {
                 edges.push(format!("{name} -> {dependency}"));

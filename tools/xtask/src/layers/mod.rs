@@ -94,7 +94,7 @@ fn cycle_through_a_re_export_of_the_crate_root_is_detected() {
 #[test]
 fn deterministic_crates_have_no_network_dependencies() {
     let (network_crates, dependencies) = (["tokio", "hyper", "tonic"], dependencies());
-    let libraries = ["core", "network", "decision", "execution", "kv", "tree", "zookeeper", "store", "replica", "simulator"];
+    let libraries = ["base", "network", "decision", "execution", "kv", "tree", "zookeeper", "store", "replica", "simulator"];
     for name in libraries.into_iter().chain(["example-textbook", "example-viewstamped"]) {
         let is_network_crate = |dependency: &String| network_crates.iter().any(|prefix| dependency.starts_with(prefix));
         assert!(

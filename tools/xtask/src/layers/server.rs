@@ -27,8 +27,8 @@ const BOUNDARIES: [Boundary; 10] = [
         &["concur_http tonic hyper"],
     ),
     ("concur-node", &["concur-kv", "concur-bolt"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
-    // It depends on concur-core only through concur-tls, for the forms of addresses.
-    ("concur-http", &["concur-proto", "concur-bolt"], &["concur_core"]),
+    // It depends on concur-base only through concur-tls, for the forms of addresses.
+    ("concur-http", &["concur-proto", "concur-bolt"], &["concur_base"]),
     ("concur-kv-service", &["concur-bolt"], &["concur_proto concur_http tonic prost hyper"]),
     ("concur-access", &["concur-kv-grpc", "concur-bolt"], &["concur_proto tonic prost hyper"]),
     ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &[ETCD_MESSAGES, NATIVE_MESSAGES, ACCESS_RULES]),

@@ -6,7 +6,7 @@ use crate::demo::nodes::DemoCluster;
 use crate::demo::zookeeper_client::{Session, is_leader};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur::Strategy;
-use concur_core::internal::format_thousands;
+use concur_base::helpers::format_thousands;
 use concur_zookeeper::codec::{EventKind, Request, Response, create_mode};
 use std::cell::RefCell;
 use std::collections::BTreeSet;

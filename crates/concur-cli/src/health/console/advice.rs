@@ -2,7 +2,7 @@
 
 use super::html::{Html, Selection, command, element, link, prose, table, text};
 use super::sources::Reading;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_lab::advice::{Advice, NamespaceAdvice, Verdict};
 
 const PAGE_ROWS: usize = 25;

@@ -3,10 +3,10 @@
 use crate::audit::evidence::{join, rule_text};
 use crate::health::status::DIRECTORY_NAME;
 use crate::terminal::output::state_name;
+use concur_base::MemberState;
+use concur_base::helpers::pluralise;
 use concur_client::admin::Verdict;
 use concur_client::directory::{ClusterView, KeyspaceView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
-use concur_core::MemberState;
-use concur_core::internal::pluralise;
 use concur_directory::health::ReportedFinding;
 use concur_measure::ClusterMeasurements;
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};

@@ -4,9 +4,9 @@ use super::html::{Html, Selection, bar, command, element, link, prose, table, te
 use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
 use crate::audit::evidence::rule_text;
 use crate::keyspace::tables::{prefix_text, route_state, shard_filter};
+use concur_base::helpers::pluralise;
 use concur_charts::console::{ClusterMap, ClusterSite, NodeMarker};
 use concur_charts::{Palette, Picture, Unit};
-use concur_core::internal::pluralise;
 use concur_directory::RouteView;
 use concur_directory::shard_names::keyspace_of_shard;
 use concur_measure::Latencies;

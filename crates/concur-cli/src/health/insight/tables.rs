@@ -2,7 +2,7 @@
 
 use crate::health::top_requests::{TopBy, TopRow};
 use crate::terminal::output::{escape_bytes, format_size, or_dash};
-use concur_core::internal::{format_thousands, prefix_end};
+use concur_base::helpers::{format_thousands, prefix_end};
 use concur_proto::concur::admin::v1::{KeyOperation, RequestRecord, UsageGroup, UsageResponse};
 use std::time::Duration;
 

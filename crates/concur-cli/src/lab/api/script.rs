@@ -2,7 +2,7 @@
 
 use super::reply::{ApiError, ApiResult, table};
 use concur::System;
-use concur_core::{Strategy, parse_duration};
+use concur_base::{Strategy, parse_duration};
 use concur_replay::{Attempt, CustomScript, Lesson, LessonError, Request, Step};
 use serde::Deserialize;
 use serde_json::json;

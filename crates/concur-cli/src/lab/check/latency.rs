@@ -4,7 +4,7 @@
 use super::topology;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, catch_violation};
 use concur_simulator::literature::{PublishedLatency, SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
 use serde_json::{Value, json};

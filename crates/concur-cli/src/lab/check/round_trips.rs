@@ -3,7 +3,7 @@
 use super::latency::{load_topologies, to_millis};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_simulator::round_trips::{OperationCost, measure};
 use serde_json::{Value, json};
 use std::path::Path;

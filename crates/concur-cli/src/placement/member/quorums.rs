@@ -6,8 +6,8 @@ use crate::terminal::directory_args::ConsentArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{cell_text, records_table};
 use clap::{Args, Subcommand, ValueEnum};
+use concur_base::{Family, Phase, QuorumRule};
 use concur_client::admin::{Admin, QuorumSetting, Reconfiguration};
-use concur_core::{Family, Phase, QuorumRule};
 use serde_json::{Value, json};
 
 /// Show or change which voters form a quorum

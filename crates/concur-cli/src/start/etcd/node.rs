@@ -6,7 +6,7 @@ use crate::start::serve::{self, NodeSpec, TransportArg};
 use crate::terminal::exit::Failure;
 use clap::ValueEnum;
 use concur::{AuthOptions, Member, REQUEST_BYTES_MAX, Security, ServeOptions, System, TlsOptions, Version};
-use concur_core::parse_go_duration;
+use concur_base::parse_go_duration;
 use concur_http::{HttpRules, ServeLimits};
 use concur_server::CommandLineOptions;
 use std::path::PathBuf;

@@ -54,7 +54,7 @@ pub(crate) struct FrontendArgs {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    concur_core::parse_duration(text).ok_or_else(|| "expected a duration with a unit, such as 20s".into())
+    concur_base::parse_duration(text).ok_or_else(|| "expected a duration with a unit, such as 20s".into())
 }
 
 impl FrontendArgs {

@@ -374,7 +374,7 @@ fn base_system(settings: &Settings, server: &ServerConfig) -> CliResult<System> 
     system.timeouts.heartbeat = millis("concur.heartbeatInterval")?.unwrap_or(system.timeouts.heartbeat.min(system.timeouts.election / 10));
     if let Some(text) = settings.text("concur.quotaBytes") {
         system.limits.quota_bytes =
-            concur_core::parse_size(text).ok_or_else(|| settings.unexpected("concur.quotaBytes", "a size such as 4GiB"))?;
+            concur_base::parse_size(text).ok_or_else(|| settings.unexpected("concur.quotaBytes", "a size such as 4GiB"))?;
     }
     system.limits.request_bytes_max = system.limits.request_bytes_max.max(server.frame_bytes_max + COMMAND_OVERHEAD_BYTES);
     Ok(system)

@@ -6,7 +6,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::join_namespaces;
 use concur_backup::{BackupSeries, BackupUpload, Manifest, PrunedBackups, RemovableBackup, Retention, SharedCuts};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
@@ -110,7 +110,7 @@ pub enum BackupProblem {
     SkippedNamespaces(Vec<String>),
 }
 
-concur_core::debug_as_display!(BackupProblem);
+concur_base::debug_as_display!(BackupProblem);
 
 impl Admin {
     /// Does all that `concur backup save` does: it agrees on cuts with other jurisdictions, saves every namespace, prunes the older

@@ -6,7 +6,7 @@ use crate::admin::handle::Admin;
 use crate::directory::DirectoryRequest;
 use crate::error::texts::Cause;
 use concur_backup::{BackupSeries, Manifest, RemovableBackup};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{BackupRecord, History, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, RequestInternals, format_backup_id};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! [`ResponseMetadata`] describes a response of either API in one form.
 
 use crate::{Stamp, Store};
-use concur_core::Level;
+use concur_base::Level;
 use concur_kv::Revision;
 use concur_proto::etcdserverpb::ResponseHeader;
 use tonic::metadata::MetadataMap;

@@ -12,7 +12,7 @@ use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceV
 use crate::error::texts::{Cause, DecodeCause};
 use crate::error::{ErrorClass, classify, status_failure};
 use crate::etcd_fallback::describe_missing_service;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
 use concur_proto::concur::v1::MeasureRequest;
 use concur_proto::concur::v1::measurements_client::MeasurementsClient;

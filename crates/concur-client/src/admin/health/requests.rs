@@ -12,7 +12,7 @@ use crate::admin::handle::Admin;
 use crate::admin::keyspace::KeyspaceAdmin;
 use crate::connection::scope::Scope;
 use bytes::Bytes;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{LocateKeyspaceRequest, LocateRequest, RequestsRequest};

@@ -16,7 +16,7 @@ use crate::connection::scope::{Scope, locate};
 use crate::directory::{ClusterView, NodeView};
 use crate::error::{Failure, status_failure};
 use crate::etcd_fallback::status::{list_members, poll_members};
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
 use concur_directory::{Placement, Survival};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;

@@ -7,7 +7,7 @@ use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, run_all};
 use crate::error::texts::{Cause, DecodeCause};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
-use concur_core::internal::prefix_end;
+use concur_base::helpers::prefix_end;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{UsageGroup, UsageRequest, UsageResponse};
 use std::collections::BTreeMap;

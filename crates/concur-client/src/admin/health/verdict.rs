@@ -3,7 +3,7 @@
 //! A node that is down causes a finding in every namespace. The verdict states that cause once, and omits its consequences.
 
 use crate::admin::keyspace::shard_messages::fold_shard_messages;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_directory::DIRECTORY_NAME;
 use concur_directory::health::{Cause, ReportedFinding};
 use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeHealth, StatusResponse};

@@ -6,7 +6,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::DirectoryError;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_proto::concur::v1::{GroupStatus, MemberStatus};
 use concur_proto::etcdserverpb as pb;
 use tonic::Code;

@@ -11,7 +11,7 @@ use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::scope::locate;
 use crate::error::{endpoint_name, status_failure};
 use crate::retry::failures::failure_of;
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::alarms::DIVERGED_ALARM;
 use concur_directory::finding::Cause;
 use concur_directory::health::ReportedFinding;

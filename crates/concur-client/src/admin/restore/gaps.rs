@@ -4,7 +4,7 @@ use super::plan::RestorePlan;
 use super::report::RestoreReport;
 use crate::admin::handle::Admin;
 use crate::directory::DirectoryRequest;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{BackupRecord, RECEIPT_LEVEL, RequestInternals, RestoreGap, RestoreGapKind, UndoneErasures};
 
 /// The maximum number of receipts in one request, each of which takes up to 21 bytes.

@@ -4,7 +4,7 @@ use super::options::RestoreOptions;
 use crate::admin::error::{Error, Result};
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule};
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::proto::creation_to_proto;
 use concur_directory::{History, PlacementPlanner, RequestInternals, RestorePolicy, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;

@@ -7,7 +7,7 @@ use crate::admin::handle::Admin;
 use crate::admin::health::alarms::{UNEXPECTED_RESPONSE, read_alarms};
 use crate::{ClientError, ReadOptions, Store, Undeleted};
 use bytes::Bytes;
-use concur_core::{Level, ReadToken};
+use concur_base::{Level, ReadToken};
 use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
 use concur_kv_api::backend::{SingleStore, at_level};
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::admin::connection::response_metadata::{ResponseMetadata, TOKEN_METADA
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::Result;
 use crate::connection::members::LEVEL_METADATA_KEY;
-use concur_core::{Level, ReadToken};
+use concur_base::{Level, ReadToken};
 use concur_kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;

@@ -10,7 +10,7 @@ use crate::connection::scope::Scope;
 use crate::error::texts::{Cause, cause_of_cancelled_watch};
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use bytes::Bytes;
-use concur_core::ReadToken;
+use concur_base::ReadToken;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;

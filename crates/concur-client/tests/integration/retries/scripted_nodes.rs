@@ -1,9 +1,9 @@
 //! `ScriptedNodes` are gRPC servers that answer from one script, and record the calls. To probes they look like etcd.
 
 use bytes::Bytes;
+use concur_base::Wire;
 use concur_client::ErrorCause;
 use concur_client::kv::{self, KvError};
-use concur_core::Wire;
 use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED, REASON};

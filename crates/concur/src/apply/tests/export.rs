@@ -3,7 +3,7 @@
 use super::{MEMBERS, SHOP, cluster, edit, system};
 use crate::apply::{Observed, Subject, plan};
 use crate::{Member, System};
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_directory::{NamespaceView, Placement, RegionRule};
 
 const SEEDS: u64 = 18;

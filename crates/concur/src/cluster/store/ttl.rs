@@ -1,7 +1,7 @@
 //! A put with a TTL is the commit of a transaction with one part, because no plain command has a TTL.
 
 use super::{REQUEST_TIMEOUT, Store, request_error};
-use concur_core::{Epoch, ErrorCause, Level, RESERVATION_DELAY};
+use concur_base::{Epoch, ErrorCause, Level, RESERVATION_DELAY};
 use concur_kv::cross_txn::{Age, CrossCommand, CrossError, CrossReply, Decision, Guard, LARGE_PART_LEVEL, StoreId, TxnId};
 use concur_kv::{Account, Kv, Put, Revision, Txn};
 use concur_kv_api::backend::MISMATCHED_REPLY;

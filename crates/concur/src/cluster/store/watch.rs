@@ -1,7 +1,7 @@
 //! The watch of a store at one member. It ends with that member, and its cursor then continues at another.
 
 use super::Store;
-use concur_core::{Epoch, ErrorCause, Level};
+use concur_base::{Epoch, ErrorCause, Level};
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{Account, RangeQuery, Revision};
 use concur_kv_api::backend::{Batch, Batches, SingleStore, advance_cursor, at_level, change, check_history, start_revision};

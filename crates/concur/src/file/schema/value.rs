@@ -1,6 +1,6 @@
 //! A key's [`Kind`] says which TOML it accepts, and [`Field`] converts between the parsed [`Value`] and a Rust type.
 
-use concur_core::Level;
+use concur_base::Level;
 use concur_decision::DecisionMaking;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::{Section, TomlReader, format_choices};
 use crate::Finding;
 use crate::file::schema::{Field, Key, Kind, Presence, Value};
-use concur_core::{Level, parse_duration, parse_size};
+use concur_base::{Level, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
 use concur_regions::closest_match;
 use toml::de::DeValue;
@@ -134,9 +134,9 @@ impl<'t> TomlReader<'t> {
 
     pub(super) fn find_strategy(&mut self, field: String, name: &str) -> Option<DecisionMaking> {
         let has_name =
-            |strategy: &&concur_core::Strategy| eq_normalized(name, strategy.traits.name) || eq_normalized(name, strategy.traits.title);
+            |strategy: &&concur_base::Strategy| eq_normalized(name, strategy.traits.name) || eq_normalized(name, strategy.traits.title);
         let matching_strategy = crate::all_strategies().iter().find(has_name).copied().map(DecisionMaking::from);
-        let is_its_variant = |strategy: &&concur_core::Strategy| eq_normalized(name, &format!("{}-direct", strategy.traits.name));
+        let is_its_variant = |strategy: &&concur_base::Strategy| eq_normalized(name, &format!("{}-direct", strategy.traits.name));
         if let (None, Some(protocol)) = (matching_strategy, concur_decision::registry().iter().find(is_its_variant)) {
             let what = format!("{} has no variant with direct votes", protocol.traits.title);
             let why = "it has no leader, so every member already counts the votes for its own writes";

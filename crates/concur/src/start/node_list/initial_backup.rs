@@ -3,7 +3,7 @@
 use super::{NodeList, known_jurisdictions, refusal};
 use crate::System;
 use concur_backup::{Backup, FileOptions, MergedBackup, OfflineError, RootPassword, SavedBackup, SnapshotInfo, UnconfirmedRevival};
-use concur_core::internal::hash_field;
+use concur_base::helpers::hash_field;
 use concur_kv_service::auth::reproducible_hash;
 use concur_node::start::InitialData;
 use concur_node::{NodeConfig, group_id, io};

@@ -6,7 +6,7 @@ use super::refusal;
 use crate::system::group_spec::GroupSpec;
 use crate::validation::placement::spelling_of;
 use crate::{Execution, Goals, Member, Namespace, Quorums, RunError, ServeOptions, System};
-use concur_core::{Ordering, Remedy};
+use concur_base::{Ordering, Remedy};
 use concur_directory::QuorumChoice;
 use concur_node::{DeclaredCluster, DeclaredNamespace};
 

@@ -3,7 +3,7 @@
 use super::BALLOT_ZERO;
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record};
 use super::state::{EPaxos, Stage};
-use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Instance, ReplicaId, ReplicaSet, Value};
 
 impl EPaxos {
     /// Accepts a value unless this replica has promised a higher ballot.

@@ -3,7 +3,7 @@
 use super::messages::{Decision, InstanceRange, InstanceStatus, Message, Payload};
 use super::state::{EPaxos, Peer, WatchedInstance, voted_value};
 use crate::saturation::transit_allowance;
-use concur_core::{Context, Frontier, Instance, LaneId, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, Frontier, Instance, LaneId, ReplicaId, ReplicaSet, Ticket, Value};
 
 /// The maximum number of instances per lane in one catch-up request.
 const RANGE_LENGTH_MAX: u64 = 4096;

@@ -3,7 +3,7 @@
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record};
 use super::state::{EPaxos, Stage, voted_value};
 use crate::saturation::is_saturated;
-use concur_core::{Context, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 impl EPaxos {
     /// Broadcasts a fast commit once its record is durable.

@@ -37,7 +37,7 @@
 
 use super::messages::{InstanceStatus, Message, Pledge, Record, Vote};
 use super::state::{EPaxos, Peer, VoterPledges};
-use concur_core::{Context, Frontier, Instance, LaneId, RangeSet, Refusal, ReplicaId, Value};
+use concur_base::{Context, Frontier, Instance, LaneId, RangeSet, Refusal, ReplicaId, Value};
 
 /// The approximate memory used by an instance, excluding its command.
 const VOTE_BYTES: usize = 192;
@@ -63,9 +63,9 @@ impl EPaxos {
 
     /// Marks all instances in `frontier` as decided and applied, even those whose decision is unknown locally. Returns the ids of this
     /// replica's own proposals among them.
-    pub(super) fn mark_applied(&mut self, frontier: &Frontier) -> Vec<concur_core::BatchId> {
+    pub(super) fn mark_applied(&mut self, frontier: &Frontier) -> Vec<concur_base::BatchId> {
         let mut newly_discarded =
-            Frontier { lanes: vec![concur_core::Lane::default(); self.lanes.len()], ..self.discarded_instances.clone() };
+            Frontier { lanes: vec![concur_base::Lane::default(); self.lanes.len()], ..self.discarded_instances.clone() };
         for (index, lane) in self.lanes.iter_mut().enumerate() {
             let Some(applied_lane) = frontier.lanes.get(index) else { continue };
             let mut missing_decisions = RangeSet::new();
@@ -239,6 +239,6 @@ fn retained_size_bytes(vote: &Vote) -> usize {
 }
 
 /// One past the highest instance number in a lane of a frontier.
-pub(super) fn lane_end(lane: &concur_core::Lane) -> u64 {
+pub(super) fn lane_end(lane: &concur_base::Lane) -> u64 {
     lane.below.max(lane.beyond.end().unwrap_or(0))
 }

@@ -7,7 +7,7 @@
 
 use super::messages::Deps;
 use bytes::Bytes;
-use concur_core::{Footprint, Instance, Span};
+use concur_base::{Footprint, Instance, Span};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -173,7 +173,7 @@ fn raise_bound(bound: &mut u64, to: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{LaneId, Rng};
+    use concur_base::{LaneId, Rng};
 
     fn span(rng: &mut Rng) -> Span {
         let key = |n: u64| Bytes::from(vec![b'a' + n as u8]);

@@ -9,7 +9,7 @@
 use super::messages::{InstanceStatus, Vote};
 use super::state::EPaxos;
 use bytes::Bytes;
-use concur_core::{Batch, Context, Footprint, Instance, LaneId, Value};
+use concur_base::{Batch, Context, Footprint, Instance, LaneId, Value};
 use std::collections::BTreeMap;
 
 /// What a vote shows about the decision of its instance, strongest first.

@@ -5,7 +5,7 @@ use super::BALLOT_ZERO;
 use super::messages::{Message, Payload};
 use super::state::{EPaxos, Peer, Stage, voted_value};
 use crate::saturation::is_retransmit_due;
-use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Instance, ReplicaId, ReplicaSet, Ticket};
 
 /// The maximum number of concurrent recoveries at one replica.
 const RECOVERIES_MAX: usize = 128;

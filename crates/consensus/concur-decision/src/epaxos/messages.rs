@@ -1,8 +1,8 @@
 //! EPaxos's messages, records, dependencies and timers.
 
-use concur_core::{Footprint, Frontier, Instance, LaneId, Order, ReadId, Urgent, Value, wire_enum, wire_newtype, wire_struct};
+use concur_base::{Footprint, Frontier, Instance, LaneId, Order, ReadId, Urgent, Value, wire_enum, wire_newtype, wire_struct};
 
-pub use concur_core::Ballot;
+pub use concur_base::Ballot;
 
 /// A command's dependencies as one bound per lane: the command depends on every conflicting instance below the bound.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]

@@ -83,7 +83,7 @@ pub use messages::{
 };
 pub use state::EPaxos;
 
-use concur_core::{
+use concur_base::{
     Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase,
     ProposalRouting, Protocol, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Time, Traits, UncommittedEntry, Value,
 };

@@ -3,7 +3,7 @@
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record, Timer};
 use super::state::{DrivenInstance, EPaxos, Stage};
 use super::{BACKLOG_MAX, BALLOT_ZERO, FAST_PHASE};
-use concur_core::{Context, Instance, Refusal, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Instance, Refusal, ReplicaId, ReplicaSet, Value};
 
 impl EPaxos {
     /// Proposes a batch or reconfiguration entry.

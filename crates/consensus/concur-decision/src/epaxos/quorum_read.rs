@@ -15,7 +15,7 @@
 
 use super::messages::{Deps, Message};
 use super::state::{EPaxos, ReadRound};
-use concur_core::{Context, Footprint, Frontier, LaneId, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Footprint, Frontier, LaneId, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 /// The maximum number of pending read rounds.
 const READS_MAX: usize = 256;
@@ -63,7 +63,7 @@ impl EPaxos {
         for (index, &below) in merged_deps.0.iter().enumerate() {
             let lane = self.lane_mut(LaneId(index as u8));
             lane.known_below = lane.known_below.max(below);
-            frontier.lanes.push(concur_core::Lane { below, ..Default::default() });
+            frontier.lanes.push(concur_base::Lane { below, ..Default::default() });
         }
         cx.note("barrier read", None);
         cx.read_at(id, frontier);

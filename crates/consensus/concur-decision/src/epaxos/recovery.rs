@@ -26,7 +26,7 @@
 use super::ROUND_MAX;
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record, RecoveryReport};
 use super::state::{DrivenInstance, EPaxos, RecoveryState, Stage, WatchedInstance, voted_value};
-use concur_core::{Ballot, Context, Instance, ReplicaId, ReplicaSet};
+use concur_base::{Ballot, Context, Instance, ReplicaId, ReplicaSet};
 
 impl EPaxos {
     /// Starts recovering an instance at a ballot that this replica has never used. The ballot is durable before it is sent.

@@ -5,7 +5,7 @@ use super::conflict_index::ConflictIndex;
 use super::messages::{Deps, InstanceStatus, Payload, Pledge, Record, Vote};
 use super::state::{EPaxos, Lane, Peer, QuorumSizes, VoterPledges, voted_value};
 use crate::saturation::CatchUpGate;
-use concur_core::{Boot, Context, Corrupt, Frontier, Instance, LaneId, ReplicaId};
+use concur_base::{Boot, Context, Corrupt, Frontier, Instance, LaneId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Rebuilds a voter from its records. It resumes nothing at ballot zero, and instead watches every undecided instance, including its own.

@@ -3,7 +3,7 @@
 use super::conflict_index::ConflictIndex;
 use super::messages::{Deps, Pledge, RecoveryReport, Vote};
 use crate::saturation::CatchUpGate;
-use concur_core::{Ballot, BatchId, Footprint, Frontier, Instance, LaneId, ReadId, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, BatchId, Footprint, Frontier, Instance, LaneId, ReadId, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// An EPaxos voter in one epoch.

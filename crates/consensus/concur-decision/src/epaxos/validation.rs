@@ -19,7 +19,7 @@
 
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record, Verdict};
 use super::state::{DrivenInstance, EPaxos, Stage};
-use concur_core::{Context, Footprint, Instance, LaneId, ReplicaId, ReplicaSet};
+use concur_base::{Context, Footprint, Instance, LaneId, ReplicaId, ReplicaSet};
 
 /// The maximum number of suspects in one verdict. With more, no verdict is sent and the request is retried.
 const SUSPECTS_MAX: usize = 4096;
@@ -103,7 +103,7 @@ impl EPaxos {
         from: ReplicaId,
         instance: Instance,
         ballot: super::Ballot,
-        value: concur_core::Value,
+        value: concur_base::Value,
         initial_deps: Deps,
         cx: &mut Context<Self>,
     ) {

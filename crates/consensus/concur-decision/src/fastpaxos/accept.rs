@@ -4,7 +4,7 @@
 use super::messages::{Message, Record};
 use super::state::FastPaxos;
 use super::{is_main_ballot, only_replica, recovery_ballot};
-use concur_core::{Ballot, Context, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, Context, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl FastPaxos {

@@ -12,8 +12,8 @@ use super::value_selection::{VoteId, select_value};
 use super::{BACKLOG_MAX, CLASSIC_DECISION, COLLISION, COORDINATED_RECOVERY, HOLE_FILLED, main_ballot, recovery_ballot};
 use crate::saturation::is_saturated;
 use crate::slots::Vote;
-use concur_core::internal::CollectMap;
-use concur_core::{Ballot, BatchId, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::helpers::CollectMap;
+use concur_base::{Ballot, BatchId, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ impl FastPaxos {
             self.watch_slot(slot, cx);
             let Role::CoordinatorState(coordinator) = &mut self.role else { return };
             let values = &mut coordinator.tallies.entry(slot).or_default().values;
-            if values.len() < concur_core::REPLICAS_MAX {
+            if values.len() < concur_base::REPLICAS_MAX {
                 values.entry(id).or_insert_with(|| Arc::new(value.clone()));
             }
         }

@@ -4,7 +4,7 @@ use super::messages::{Message, Progress};
 use super::state::{FastPaxos, Role};
 use super::{BACKLOG_MAX, LEARNED_BY_CATCH_UP, SNAPSHOT_FETCHED, only_replica};
 use crate::slots::{CatchUp, CatchUpOutcome, Slot};
-use concur_core::{BatchId, Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{BatchId, Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl FastPaxos {

@@ -13,7 +13,7 @@ use super::{
 use crate::saturation::is_saturated;
 use crate::slots::Slot;
 use crate::timeouts::DISK_STALL_ELECTIONS;
-use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 /// The contention score at which the coordinator falls back: after four consecutive contended slots, or if more than a fifth are contended

@@ -9,7 +9,7 @@ use super::messages::{Message, Record};
 use super::state::{Candidate, FastPaxos, Role};
 use super::{COORDINATOR_PREEMPTED, PRE_VOTE_REJECTED, main_ballot, only_replica};
 use crate::timeouts::random_duration;
-use concur_core::{Ballot, Context, Phase, ReplicaId, Ticket};
+use concur_base::{Ballot, Context, Phase, ReplicaId, Ticket};
 use std::time::Duration;
 
 impl FastPaxos {

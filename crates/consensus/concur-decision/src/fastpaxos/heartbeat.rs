@@ -4,7 +4,7 @@
 use super::messages::Timer;
 use super::state::{FastPaxos, Role};
 use super::{NUMBER_MAX, only_replica};
-use concur_core::{Context, Frontier, Instance, LaneId};
+use concur_base::{Context, Frontier, Instance, LaneId};
 
 impl FastPaxos {
     /// Starts the heartbeat timer if it is stopped.

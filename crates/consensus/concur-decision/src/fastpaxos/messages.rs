@@ -1,7 +1,7 @@
 //! Fast Paxos's messages, records and timers.
 
 use crate::slots::{CatchUp, StoredSlot, Vote};
-use concur_core::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
+use concur_base::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
 
 /// A voter's state in one slot, as reported in phase 1.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

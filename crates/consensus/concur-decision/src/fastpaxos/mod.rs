@@ -24,7 +24,7 @@
 //! response.
 //!
 //! **Value selection** (rule O4, `value_selection`) picks the value of the highest ballot with votes. If that ballot was fast and has
-//! several values, it picks the one that a fast quorum may have chosen, judging by the responses ([`may_be_chosen`](concur_core::QuorumSystem::may_be_chosen)). There
+//! several values, it picks the one that a fast quorum may have chosen, judging by the responses ([`may_be_chosen`](concur_base::QuorumSystem::may_be_chosen)). There
 //! is at most one, because two fast quorums and a phase 1 quorum always share a voter. If there is none, any value is safe, and the one
 //! with the most votes is picked. If the quorums do not intersect in this way (weights, or user-defined sizes), no round is ever fast and
 //! [`FastPaxos`] uses classic rounds only.
@@ -80,7 +80,7 @@ mod value_selection;
 pub use messages::{Message, Progress, Record, SlotReport, Timer};
 pub use state::FastPaxos;
 
-use concur_core::{
+use concur_base::{
     Ballot, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Phase,
     ProposalRouting, Protocol, ReplicaId, ReplicaSet, Time, Traits,
 };
@@ -324,7 +324,7 @@ fn is_recovery_ballot(ballot: Ballot) -> bool {
 
 /// The recovery ballot of `main`.
 fn recovery_ballot(main: Ballot) -> Ballot {
-    concur_core::check_invariant!(is_main_ballot(main), "only a main ballot has a recovery ballot");
+    concur_base::check_invariant!(is_main_ballot(main), "only a main ballot has a recovery ballot");
     Ballot { round: main.round + 1, ..main }
 }
 

@@ -7,7 +7,7 @@ use super::messages::{Message, SlotReport};
 use super::state::{FastPaxos, PrepareState, Role};
 use super::{BACKLOG_MAX, is_main_ballot, only_replica};
 use crate::slots::{CatchUp, Slot, StoredSlot, Vote};
-use concur_core::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

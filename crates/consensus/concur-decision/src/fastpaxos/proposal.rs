@@ -9,7 +9,7 @@ use super::messages::Message;
 use super::state::{FastPaxos, LocalProposal, Role};
 use super::{BACKLOG_MAX, FAST_DECISION, VALUE_REPROPOSED};
 use crate::saturation::is_retransmit_due;
-use concur_core::{Ballot, BatchId, Context, Instance, Phase, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, BatchId, Context, Instance, Phase, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

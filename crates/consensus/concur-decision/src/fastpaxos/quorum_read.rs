@@ -5,7 +5,7 @@ use super::election::election_ticks;
 use super::messages::Message;
 use super::state::FastPaxos;
 use super::{BARRIER_READ, only_replica};
-use concur_core::{Context, Frontier, ReadId, Refusal, ReplicaId, Ticket};
+use concur_base::{Context, Frontier, ReadId, Refusal, ReplicaId, Ticket};
 
 impl FastPaxos {
     /// Starts a read round. Neither the request nor the response waits for a record, because a restart can lose only votes that were not

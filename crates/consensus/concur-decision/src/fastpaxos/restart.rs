@@ -6,7 +6,7 @@ use super::state::{FastPaxos, Role};
 use super::{COORDINATOR_RESTARTED, NUMBER_MAX, is_main_ballot, recovery_ballot};
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
 use crate::timeouts::random_duration;
-use concur_core::{Ballot, Boot, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, Value};
+use concur_base::{Ballot, Boot, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::value_selection::VoteId;
 use crate::slots::{PeerTracker, QuorumReads, Slots};
-use concur_core::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
+use concur_base::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Rule O4 of the paper (§3.1): which value a coordinator may propose, given the reported votes.
 
-use concur_core::{Ballot, BatchId, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{Ballot, BatchId, QuorumSystem, ReplicaId, ReplicaSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a vote by its ballot and the id of its value (`None` for a no-op).
@@ -35,7 +35,7 @@ pub(super) fn select_value(quorums: &QuorumSystem, responders: ReplicaSet, votes
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{BootCount, Phase};
+    use concur_base::{BootCount, Phase};
 
     fn id(number: u64) -> Option<BatchId> {
         Some(BatchId { origin: ReplicaId(0), boot: BootCount(1), number })

@@ -2,7 +2,7 @@
 
 use super::{BALLOT_ZERO, Mencius, Message, OWN_SLOTS_SKIPPED, Record, SlotRange, SlotValues, Timer};
 use crate::slots::CatchUp;
-use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Instance, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 /// Unsent skips are broadcast as soon as they occupy this many ranges.

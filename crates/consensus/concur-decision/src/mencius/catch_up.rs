@@ -3,7 +3,7 @@
 use super::{LEARNED_BY_CATCH_UP, Mencius, Message, SlotRange};
 use crate::saturation::response_allowance;
 use crate::slots::CatchUp;
-use concur_core::{Context, Frontier, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Frontier, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
 use std::cmp::Ordering;
 
 impl Mencius {

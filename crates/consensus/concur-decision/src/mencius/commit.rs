@@ -3,7 +3,7 @@
 
 use super::{LEARNED_BY_CATCH_UP, Mencius, Message, OWN_VALUE_LOST, SlotRange, SlotValues};
 use crate::slots::Slot;
-use concur_core::{Context, Instance, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, Instance, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 /// The maximum number of slots in one response.

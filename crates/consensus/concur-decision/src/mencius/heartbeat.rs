@@ -5,7 +5,7 @@ use super::revocation::Stage;
 use super::{BALLOT_ZERO, Mencius, Message, OwnerProgress, Proposal, REVOCATION_LOOKAHEAD, SlotRange, Timer};
 use crate::saturation::is_retransmit_due;
 use crate::slots::CatchUp;
-use concur_core::{Context, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, ReplicaId, ReplicaSet, Ticket, Value};
 
 impl Mencius {
     /// Starts the heartbeat timer if it is stopped.

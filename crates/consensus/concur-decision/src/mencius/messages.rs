@@ -1,7 +1,7 @@
 //! Mencius's messages, records and timers.
 
 use crate::slots::{CatchUp, StoredSlot};
-use concur_core::{Ballot, ReadId, ReplicaId, Urgent, Value, wire_enum, wire_struct};
+use concur_base::{Ballot, ReadId, ReplicaId, Urgent, Value, wire_enum, wire_struct};
 
 /// The slots of one owner within a range of numbers: every n-th one, for n voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

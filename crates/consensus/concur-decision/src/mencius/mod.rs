@@ -68,7 +68,7 @@ mod revocation;
 pub use messages::{Message, Record, SlotRange, SlotReport, SlotValues, Timer};
 
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
-use concur_core::{
+use concur_base::{
     Ballot, BatchId, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, Ordering,
     Protocol, ReplicaId, ReplicaSet, Time, Traits, Value,
 };

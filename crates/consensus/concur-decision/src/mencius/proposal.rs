@@ -1,7 +1,7 @@
 //! Proposals: a value goes into the owner's lowest free slot, at ballot zero, without a phase 1.
 
 use super::{BACKLOG_MAX, BALLOT_ZERO, Mencius, Message, Proposal, Record};
-use concur_core::{BatchId, Context, Refusal, ReplicaSet, Value};
+use concur_base::{BatchId, Context, Refusal, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl Mencius {

@@ -6,7 +6,7 @@
 //! immediately, and their owners skip the ones that they have not used.
 
 use super::{Mencius, Message, QUORUM_READ};
-use concur_core::{Context, Frontier, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Frontier, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 impl Mencius {
     /// Starts a read round. Neither the request nor the response waits for a record.

@@ -2,7 +2,7 @@
 
 use super::{BALLOT_ZERO, Mencius, OwnerProgress, Record, SlotRange, SlotValues};
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots, StoredSlot};
-use concur_core::{Ballot, Boot, Context, Corrupt, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, Boot, Context, Corrupt, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use super::{
     REVOKED_WITH_VALUE, Record, SLOTS_REVOKED, SlotRange, SlotReport, SlotValues,
 };
 use crate::slots::Slot;
-use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::messages::Message;
 use super::state::{Leader, MultiPaxos, Role};
 use super::{LEARNED_BY_CATCH_UP, SNAPSHOT_INSTALLED};
 use crate::slots::CatchUp;
-use concur_core::{Context, Frontier, Instance, LaneId, Mark, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Frontier, Instance, LaneId, Mark, ReplicaId, ReplicaSet, Ticket};
 
 impl MultiPaxos {
     /// Handles a catch-up request or response. A leader serves requests but never learns from peers; see the `multipaxos` module docs.

@@ -4,7 +4,7 @@ use super::PROPOSAL_LOST;
 use super::messages::Message;
 use super::state::{MultiPaxos, Role};
 use crate::slots::ReadIndex;
-use concur_core::{Ballot, Context, Instance, LaneId, Phase, Refusal, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, Context, Instance, LaneId, Phase, Refusal, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl MultiPaxos {
@@ -92,7 +92,7 @@ impl MultiPaxos {
     }
 
     /// Compacts durably applied slots, retaining a bounded suffix for lagging replicas.
-    pub(super) fn compact_log(&mut self, frontier: &concur_core::Frontier, cx: &mut Context<Self>) {
+    pub(super) fn compact_log(&mut self, frontier: &concur_base::Frontier, cx: &mut Context<Self>) {
         let floor = match frontier.epoch.cmp(&cx.config.epoch) {
             std::cmp::Ordering::Less => return,
             std::cmp::Ordering::Equal => frontier.below(LaneId(0)),

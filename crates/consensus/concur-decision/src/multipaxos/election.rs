@@ -15,7 +15,7 @@ use super::state::{Candidate, Follower, MultiPaxos, PrePrepareState, Role, Trans
 use super::{BALLOT_PREEMPTED, PRE_PREPARE_REJECTED, ROUND_MAX};
 use crate::slots::{CatchUp, ReadIndex};
 use crate::timeouts::{random_duration, random_election_timeout};
-use concur_core::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Time};
+use concur_base::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Time};
 use std::time::Duration;
 
 impl MultiPaxos {

@@ -1,7 +1,7 @@
 //! Multi-Paxos's messages, records and timers.
 
 use crate::slots::{CatchUp, Shortcut, StoredSlot};
-use concur_core::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
+use concur_base::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
 
 /// An acceptor's report about one slot in phase 1. It has no vote in slots that it does not report.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -81,7 +81,7 @@ pub use state::MultiPaxos;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
-use concur_core::{
+use concur_base::{
     Ballot, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Protocol,
     REPLICAS_MAX, ReplicaId, ReplicaSet, Time, Traits,
 };

@@ -13,7 +13,7 @@ use super::messages::{Message, SlotReport};
 use super::state::{Candidate, MultiPaxos, PromiseProgress, Role};
 use super::{LEADERSHIP_TRANSFERRED, LEARNED_IN_PHASE_1, PROMISE_CHUNKED, SPAN_MAX, VALUE_REPROPOSED};
 use crate::slots::Slot;
-use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //! order, so a window over a prefix would not fit.
 
 use crate::slots::IN_FLIGHT_MAX;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 

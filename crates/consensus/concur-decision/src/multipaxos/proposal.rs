@@ -5,7 +5,7 @@ use super::progress::Progress;
 use super::restart::RECORD_BYTES_MAX;
 use super::state::{Leader, MultiPaxos, Proposal, Role};
 use crate::slots::LeaderReads;
-use concur_core::{Ballot, Context, REPLICAS_MAX, Refusal, ReplicaSet, Value};
+use concur_base::{Ballot, Context, REPLICAS_MAX, Refusal, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

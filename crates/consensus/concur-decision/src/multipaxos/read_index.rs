@@ -3,7 +3,7 @@
 use super::messages::{Message, Timer};
 use super::state::{MultiPaxos, Role};
 use crate::slots::{ForwardedReads, LeaderReads, ReadIndex};
-use concur_core::{Ballot, Context, Frontier, Phase, ReadId, ReplicaId};
+use concur_base::{Ballot, Context, Frontier, Phase, ReadId, ReplicaId};
 
 impl ReadIndex for MultiPaxos {
     type DecidedPrefix = u64;

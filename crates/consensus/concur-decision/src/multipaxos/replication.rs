@@ -10,7 +10,7 @@ use super::proposal::split_into_runs;
 use super::state::{Leader, MultiPaxos, Role};
 use crate::slots::{CatchUp, ReadIndex, Slots};
 use crate::timeouts::check_quorum;
-use concur_core::{Ballot, Context, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl Leader {

@@ -5,7 +5,7 @@ use super::state::{Follower, MultiPaxos, Role};
 use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, PeerTracker, Slot, Slots};
 use crate::timeouts::{random_duration, random_election_timeout};
-use concur_core::{Ballot, Boot, Config, Context, Corrupt, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
+use concur_base::{Ballot, Boot, Config, Context, Corrupt, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;

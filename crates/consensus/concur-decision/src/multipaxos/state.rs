@@ -4,7 +4,7 @@ use super::messages::LocalProposal;
 use super::progress::Progress;
 use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads, PeerTracker, Slots};
-use concur_core::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
+use concur_base::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +78,7 @@ pub(super) struct Leader {
     /// The undecided proposals at this ballot, by slot. Their values are this replica's own votes.
     pub(super) pending_proposals: BTreeMap<u64, Proposal>,
     /// The ids of these values.
-    pub(super) proposed_ids: BTreeSet<concur_core::BatchId>,
+    pub(super) proposed_ids: BTreeSet<concur_base::BatchId>,
     /// The progress of each voter, including this replica, ordered by replica id.
     pub(super) peers: Vec<Progress>,
     /// The pending reads.

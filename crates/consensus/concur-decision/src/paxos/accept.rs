@@ -4,7 +4,7 @@ use super::messages::{BallotRange, Message, Proposal, Record, SLOTS_MAX, iter_sl
 use super::prepare::ResponseBatch;
 use super::{FOUND_VALUE, Paxos, Stage};
 use crate::slots::Vote;
-use concur_core::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{Ballot, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl Paxos {

@@ -3,7 +3,7 @@
 use super::messages::{Message, NUMBER_MAX, Record};
 use super::{LEARNED_BY_CATCH_UP, OWN_VALUE_LOST, Paxos, SNAPSHOT_FETCHED};
 use crate::slots::{CatchUp, CatchUpOutcome};
-use concur_core::{Context, Frontier, Instance, LaneId, Mark, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, Frontier, Instance, LaneId, Mark, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 
 impl Paxos {
     /// Handles a progress summary, or a request or response for decisions.

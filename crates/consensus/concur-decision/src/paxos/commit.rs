@@ -4,7 +4,7 @@ use super::messages::{BallotRange, Decision, Message, Record, iter_slots, push_s
 use super::prepare::ResponseBatch;
 use super::proposal::is_own_turn;
 use super::{HOLE_FILLED, HOLE_RECOVERED, LEARNED_BY_CATCH_UP, Paxos, SLOT_DECIDED};
-use concur_core::{Ballot, Context, Instance, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, Instance, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 impl Paxos {

@@ -6,7 +6,7 @@ use super::messages::{Message, push_slot, split_into_messages};
 use super::{Paxos, Stage, Timer};
 use crate::saturation::is_retransmit_due;
 use crate::slots::CatchUp;
-use concur_core::{Context, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, ReplicaId, ReplicaSet, Ticket};
 use std::collections::BTreeMap;
 
 impl Paxos {

@@ -3,7 +3,7 @@
 //! Most messages carry ranges of consecutive slots at one ballot, so one message can serve many slots.
 
 use crate::slots::{CatchUp, StoredSlot, Vote};
-use concur_core::{Ballot, ReadId, Urgent, Value, wire_enum, wire_struct};
+use concur_base::{Ballot, ReadId, Urgent, Value, wire_enum, wire_struct};
 use std::ops::Range;
 
 /// The bound for slots and rounds: arithmetic on smaller numbers never overflows.
@@ -245,7 +245,7 @@ wire_enum!(Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{ReplicaId, Wire};
+    use concur_base::{ReplicaId, Wire};
 
     #[test]
     fn wire_round_trips() {

@@ -57,7 +57,7 @@ mod restart;
 pub use messages::{BallotRange, Decision, Message, Proposal, Record, Rejection, ReportedVote, Timer};
 
 use crate::slots::{PeerTracker, QuorumReads, Slots};
-use concur_core::{
+use concur_base::{
     Ballot, BatchId, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Protocol,
     ReplicaId, ReplicaSet, Time, Traits, Value,
 };

@@ -3,7 +3,7 @@
 use super::messages::{BallotRange, Decision, Message, Record, Rejection, ReportedVote, iter_slots, push_slot};
 use super::{Paxos, Stage};
 use crate::slots::{CatchUp, Slot, Slots, Vote};
-use concur_core::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Ballot, Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::sync::Arc;
 
 /// A voter's responses to one message, buffered until the state that they report is persisted.

@@ -26,7 +26,7 @@ use super::messages::{BallotRange, Message, NUMBER_MAX, Record, push_slot};
 use super::{DrivenSlot, LocalValue, Paxos, TURN_SKIPPED, VALUE_MOVED};
 use crate::saturation::is_saturated;
 use crate::slots::Slot;
-use concur_core::{Ballot, Context, Instance, LinkDelays, Phase, Refusal, ReplicaId, Value};
+use concur_base::{Ballot, Context, Instance, LinkDelays, Phase, Refusal, ReplicaId, Value};
 use std::sync::Arc;
 
 /// After this many proposals without a competing proposer, a replica takes every slot.

@@ -6,7 +6,7 @@
 
 use super::messages::Message;
 use super::{BARRIER_READ, Paxos};
-use concur_core::{Context, Frontier, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Frontier, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 impl Paxos {
     /// Starts a read round.

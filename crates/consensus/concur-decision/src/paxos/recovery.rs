@@ -7,7 +7,7 @@
 use super::messages::{NUMBER_MAX, Rejection};
 use super::proposal::IN_TURN_ROUND;
 use super::{BACKED_OFF, BALLOT_REJECTED, DrivenSlot, Paxos, Stage};
-use concur_core::{Context, Instance, Phase, ReplicaId};
+use concur_base::{Context, Instance, Phase, ReplicaId};
 
 /// The maximum number of slots that one replica recovers concurrently.
 const HOLES_MAX: usize = 256;

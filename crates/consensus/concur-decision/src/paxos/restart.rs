@@ -3,7 +3,7 @@
 use super::messages::{BallotRange, Record, iter_slots};
 use super::{Paxos, SlotPicker};
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots, Vote};
-use concur_core::{Ballot, Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Phase, Value};
+use concur_base::{Ballot, Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Phase, Value};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::messages::{LogPosition, Message, Term};
 use super::state::{Raft, Role};
 use crate::slots::ReadIndex;
-use concur_core::{Context, Frontier, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Frontier, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
 
 impl Raft {
     /// Commits the entries that a quorum holds durably. Only an entry of the leader's own term is committed by counting replicas; earlier

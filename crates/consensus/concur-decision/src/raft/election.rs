@@ -10,7 +10,7 @@ use super::state::{Candidate, Deference, Follower, Leader, Raft, Role, Transfer}
 use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, VOTE_REJECTED};
 use crate::slots::{LeaderReads, ReadIndex};
 use crate::timeouts::{random_duration, random_election_timeout};
-use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
 use std::cmp::Reverse;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::messages::Message;
 use super::state::Raft;
 use crate::slots::shortcuts::{AcceptedPrefix, LeaderLog, Shortcut, ShortcutState};
-use concur_core::{Context, Value};
+use concur_base::{Context, Value};
 
 impl LeaderLog for Raft {
     fn shortcut_state(&mut self) -> &mut ShortcutState {

@@ -1,7 +1,7 @@
 //! Raft's messages, records and timers.
 
 use crate::slots::Shortcut;
-use concur_core::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
+use concur_base::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
 /// A term: a period with at most one leader. Term 0 has none.

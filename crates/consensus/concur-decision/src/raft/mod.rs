@@ -52,7 +52,7 @@ pub(super) mod state;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
-use concur_core::{
+use concur_base::{
     Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol,
     ReplicaId, ReplicaSet, Time, Traits, UncommittedEntry, Value,
 };

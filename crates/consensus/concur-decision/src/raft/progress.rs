@@ -1,7 +1,7 @@
 //! The leader's replication progress and flow control for one voter.
 
 use crate::slots::SendWindow;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 
 /// The leader's view of one voter.
 #[derive(Debug, Clone, Hash)]

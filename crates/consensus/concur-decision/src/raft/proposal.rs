@@ -2,7 +2,7 @@
 
 use super::messages::{Entry, Message, Record};
 use super::state::{Leader, Raft, Role};
-use concur_core::{BatchId, Context, REPLICAS_MAX, Refusal, ReplicaSet, Value};
+use concur_base::{BatchId, Context, REPLICAS_MAX, Refusal, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl Raft {

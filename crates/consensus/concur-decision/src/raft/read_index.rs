@@ -3,7 +3,7 @@
 use super::messages::{LogPosition, Message, Timer};
 use super::state::{Raft, Role};
 use crate::slots::{ForwardedReads, LeaderReads, ReadIndex};
-use concur_core::{Context, Frontier, Phase, ReadId, ReplicaId};
+use concur_base::{Context, Frontier, Phase, ReadId, ReplicaId};
 
 impl ReadIndex for Raft {
     type DecidedPrefix = LogPosition;

@@ -23,7 +23,7 @@ use super::state::{Leader, Raft, Role};
 use super::{APPEND_REJECTED, SUFFIX_TRUNCATED};
 use crate::slots::ReadIndex;
 use crate::timeouts::check_quorum;
-use concur_core::{Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, Frontier, Instance, ReplicaId, ReplicaSet, Ticket};
 use std::time::Duration;
 
 impl Raft {

@@ -7,7 +7,7 @@ use super::state::{Follower, Raft, Role};
 use crate::slots::ForwardedReads;
 use crate::slots::shortcuts::ShortcutState;
 use crate::timeouts::{random_duration, random_election_timeout};
-use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, ReplicaSet, Ticket};
 use std::cmp::Ordering;
 use std::time::Duration;
 

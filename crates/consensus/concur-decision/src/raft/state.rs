@@ -6,7 +6,7 @@ use super::messages::Term;
 use super::progress::Progress;
 use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads};
-use concur_core::{BatchId, ReplicaId, ReplicaSet, Ticket, Time};
+use concur_base::{BatchId, ReplicaId, ReplicaSet, Ticket, Time};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 
 use super::log::Slots;
 use crate::saturation::{CatchUpGate, response_allowance};
-use concur_core::{Context, Instance, LaneId, Protocol, ReplicaId, ReplicaSet, Time, Value, wire_enum};
+use concur_base::{Context, Instance, LaneId, Protocol, ReplicaId, ReplicaSet, Time, Value, wire_enum};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

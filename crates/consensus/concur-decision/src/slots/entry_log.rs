@@ -1,6 +1,6 @@
 //! `EntryLog` is the in-memory log of a protocol whose followers copy a prefix of the leader's log, without holes.
 
-use concur_core::internal::shrink_if_sparse;
+use concur_base::helpers::shrink_if_sparse;
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -1,6 +1,6 @@
 //! The slot log: a replica's promises, votes and decisions from its compaction base on.
 
-use concur_core::{Ballot, Instance, UncommittedEntry, Value, wire_enum, wire_struct};
+use concur_base::{Ballot, Instance, UncommittedEntry, Value, wire_enum, wire_struct};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -329,7 +329,7 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::ReplicaId;
+    use concur_base::ReplicaId;
 
     fn ballot(round: u64) -> Ballot {
         Ballot { round, owner: ReplicaId(0) }

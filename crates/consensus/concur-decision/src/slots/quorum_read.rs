@@ -8,7 +8,7 @@
 //! Neither the request nor the response waits for a record. A restart can lose only votes that were not durable, and those decided nothing;
 //! a bound that is too high is harmless. Some slots below the bound may be unused; the reader gets them decided.
 
-use concur_core::{Config, Phase, ReadId, ReplicaId, ReplicaSet};
+use concur_base::{Config, Phase, ReadId, ReplicaId, ReplicaSet};
 use std::collections::BTreeMap;
 
 /// The maximum number of pending read rounds.

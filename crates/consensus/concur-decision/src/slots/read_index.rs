@@ -11,7 +11,7 @@
 //!
 //! Each protocol implements [`ReadIndex`] to define when its leader is up to date and which quorum confirms its leadership.
 
-use concur_core::{Context, Frontier, Protocol, ReadId, Refusal, ReplicaId, ReplicaSet, Shortcuts, Ticket, Time};
+use concur_base::{Context, Frontier, Protocol, ReadId, Refusal, ReplicaId, ReplicaSet, Shortcuts, Ticket, Time};
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,7 +1,7 @@
 //! `SendWindow` is the flow control with which a leader sends its [`EntryLog`] to one follower.
 
 use super::entry_log::{EntryLog, LogEntry};
-use concur_core::Time;
+use concur_base::Time;
 use std::collections::VecDeque;
 
 /// The maximum number of in-flight messages with entries, per follower.

@@ -7,7 +7,7 @@ use super::GAP_DETECTED;
 use super::messages::{Entry, Message, Record, ZabEpoch, Zxid};
 use super::progress::Progress;
 use super::state::{Role, Zab};
-use concur_core::{Context, Instance, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Instance, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Value};
 use std::sync::Arc;
 
 impl Zab {

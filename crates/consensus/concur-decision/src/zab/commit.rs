@@ -3,7 +3,7 @@
 use super::messages::{Message, ZabEpoch, Zxid};
 use super::state::{Role, Zab};
 use crate::slots::ReadIndex;
-use concur_core::{Context, Frontier, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{Context, Frontier, Instance, LaneId, Phase, ReplicaId, ReplicaSet, Value};
 use std::cmp::Ordering;
 
 impl Zab {

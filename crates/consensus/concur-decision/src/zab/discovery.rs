@@ -8,7 +8,7 @@ use super::election::arm_campaign_timers;
 use super::messages::{HistoryRank, Message, Record, ZabEpoch};
 use super::state::{ProspectiveLeader, Role, Zab};
 use crate::slots::ReadIndex;
-use concur_core::{Context, Phase, ReplicaId, ReplicaSet};
+use concur_base::{Context, Phase, ReplicaId, ReplicaSet};
 use std::collections::BTreeMap;
 
 impl Zab {

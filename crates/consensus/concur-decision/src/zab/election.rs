@@ -10,7 +10,7 @@ use super::state::{Attempt, Candidate, Follower, Role, Zab};
 use super::{CANDIDATE_REJECTED, CANDIDATE_YIELDED};
 use crate::slots::ReadIndex;
 use crate::timeouts::random_election_timeout;
-use concur_core::{Context, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_base::{Context, Phase, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::time::Duration;
 
 impl Zab {

@@ -2,7 +2,7 @@
 
 use super::messages::{Message, ZabEpoch};
 use super::state::{Attempt, Role, Transfer, Zab};
-use concur_core::{Context, ReplicaId, ReplicaSet};
+use concur_base::{Context, ReplicaId, ReplicaSet};
 
 impl Zab {
     /// Prepares for shutdown: a leader stops proposing, and chooses the live follower with the most of its history.

@@ -4,7 +4,7 @@ use super::messages::{Message, Timer, ZabEpoch, Zxid};
 use super::state::{Role, Zab};
 use crate::slots::ReadIndex;
 use crate::timeouts::{check_quorum, random_duration};
-use concur_core::{Context, ReplicaId, ReplicaSet, Ticket};
+use concur_base::{Context, ReplicaId, ReplicaSet, Ticket};
 use std::time::Duration;
 
 impl Zab {

@@ -1,7 +1,7 @@
 //! ZAB's messages, records and timers.
 
 use crate::slots::Shortcut;
-use concur_core::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
+use concur_base::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
 /// An epoch of ZAB: a period with at most one leader. Epoch 0 has none.

@@ -4,7 +4,7 @@
 //!
 //! | here | in the paper | in ZooKeeper |
 //! | --- | --- | --- |
-//! | [`ZabEpoch`] | epoch; unrelated to the group's [`Epoch`](concur_core::Epoch) | epoch |
+//! | [`ZabEpoch`] | epoch; unrelated to the group's [`Epoch`](concur_base::Epoch) | epoch |
 //! | `accepted_epoch`, `current_epoch` | f.p, f.a | acceptedEpoch, currentEpoch |
 //! | [`Zxid`] | zxid; our counter does not restart in each epoch | zxid |
 //! | `FollowerInfo`, `NewEpoch`, `AckEpoch` | CEPOCH, NEWEPOCH, ACK-E | FOLLOWERINFO, LEADERINFO, ACKEPOCH |
@@ -52,7 +52,7 @@ mod synchronization;
 
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
-use concur_core::{
+use concur_base::{
     Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol,
     ReplicaId, ReplicaSet, Time, Traits, UncommittedEntry, Value,
 };

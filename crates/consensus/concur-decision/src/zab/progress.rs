@@ -3,7 +3,7 @@
 use super::history::History;
 use super::messages::Zxid;
 use crate::slots::SendWindow;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 
 /// The leader's view of one voter.
 #[derive(Debug, Clone, Hash)]

@@ -3,7 +3,7 @@
 use super::messages::{Message, Timer, Zxid};
 use super::state::{Role, Zab};
 use crate::slots::{ForwardedReads, LeaderReads, ReadIndex};
-use concur_core::{Context, Frontier, Phase, ReadId, ReplicaId};
+use concur_base::{Context, Frontier, Phase, ReadId, ReplicaId};
 
 impl ReadIndex for Zab {
     type DecidedPrefix = Zxid;

@@ -7,7 +7,7 @@ use super::state::{Follower, Role, Zab};
 use crate::slots::ForwardedReads;
 use crate::slots::shortcuts::ShortcutState;
 use crate::timeouts::random_duration;
-use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
+use concur_base::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
 use std::cmp::Ordering;
 
 /// The approximate maximum size of the values in one checkpoint record.

@@ -5,7 +5,7 @@ use super::messages::{HistoryRank, ZabEpoch, Zxid};
 use super::progress::Progress;
 use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads};
-use concur_core::{BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
+use concur_base::{BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ use super::progress::Progress;
 use super::state::{Leader, Role, Zab};
 use super::{DIFF_APPENDED, ELECTED, ESTABLISHED, LEADERSHIP_TRANSFERRED, SUFFIX_TRUNCATED};
 use crate::slots::LeaderReads;
-use concur_core::{Context, Frontier, Instance, Refusal, ReplicaId, ReplicaSet};
+use concur_base::{Context, Frontier, Instance, Refusal, ReplicaId, ReplicaSet};
 
 impl Zab {
     /// Ends discovery, and starts to synchronize the voters that promised. The others report their histories in response to a heartbeat.

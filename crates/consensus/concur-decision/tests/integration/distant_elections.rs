@@ -1,7 +1,7 @@
 //! Voters that lose their leader at the same moment elect the next within a few round trips, however far apart they are.
 
 use crate::common::{Setup, TestProtocol, World, replica_id};
-use concur_core::{Health, Input, Rng, Time};
+use concur_base::{Health, Input, Rng, Time};
 use concur_decision::{multipaxos::MultiPaxos, raft::Raft, zab::Zab};
 use std::time::Duration;
 

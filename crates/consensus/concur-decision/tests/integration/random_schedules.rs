@@ -5,7 +5,7 @@
 //! leaderless protocol must then send no further messages.
 
 use crate::common::{Setup, TestProtocol, World, batch_id, replica_id};
-use concur_core::*;
+use concur_base::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Quorum reads and direct votes, stepped by hand. r0 leads first.
 
 use crate::common::{Setup, TestProtocol, World, batch, replica_id};
-use concur_core::{Input, QuorumRule, Shortcuts};
+use concur_base::{Input, QuorumRule, Shortcuts};
 use concur_decision::multipaxos::MultiPaxos;
 use concur_decision::raft::{self, Raft};
 use concur_decision::zab::{self, Zab};

@@ -4,8 +4,8 @@
 //! order by lane could put an older write last. Nor does it lead to a blocked instance, which would drop the command.
 
 use super::{DependencyGraph, Node};
-use concur_core::Instance;
-use concur_core::internal::CollectMap;
+use concur_base::Instance;
+use concur_base::helpers::CollectMap;
 use std::collections::BTreeMap;
 
 impl DependencyGraph {

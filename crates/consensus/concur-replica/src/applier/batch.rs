@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::lock_waiters::{BlockedRequest, Retry};
 use crate::session_limits::reply_limits;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Batch, BatchId, Footprint, Ordering, ReplyNeeds, StateMachine, Time};
+use concur_base::{ApplyContext, ApplyStep, Batch, BatchId, Footprint, Ordering, ReplyNeeds, StateMachine, Time};
 use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry, SessionPosition};
 use concur_peers::SAFE_DEFAULTS_LEVEL;
 

@@ -14,7 +14,7 @@
 
 use crate::api::Decision;
 use crate::context::Context;
-use concur_core::{Instance, Time};
+use concur_base::{Instance, Time};
 use std::collections::{BTreeSet, VecDeque};
 
 /// The delayed decisions with their deadlines. All of an epoch's decisions wait equally long, so the deadlines ascend.

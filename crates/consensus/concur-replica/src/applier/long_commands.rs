@@ -1,4 +1,4 @@
-//! Long commands. A state machine may apply a command in several steps ([`ApplyStep`](concur_core::ApplyStep)), so that the replica keeps
+//! Long commands. A state machine may apply a command in several steps ([`ApplyStep`](concur_base::ApplyStep)), so that the replica keeps
 //! voting and sending heartbeats. For the same reason, the replica suspends a batch of many expensive commands between two of them.
 //!
 //! Between those steps the applied position is ahead of the state. The replica therefore applies nothing else, serves no read, installs and
@@ -9,7 +9,7 @@ use super::batch::complete_command;
 use super::{Applier, ApplyComponents, BatchContext, SuspendedBatch, Suspension};
 use crate::api::Output;
 use crate::batch_item::Item;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use std::time::Duration;
 
 /// The estimated work after which a step applies no further command.

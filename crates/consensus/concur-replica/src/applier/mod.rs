@@ -16,7 +16,7 @@ use crate::lock_waiters::LockWaiters;
 use crate::peers::group_view::GroupView;
 use crate::proposer::Proposer;
 use crate::replication::Replication;
-use concur_core::{AnyInput, BatchId, Frontier, Instance, Ordering, Time, Value};
+use concur_base::{AnyInput, BatchId, Frontier, Instance, Ordering, Time, Value};
 use concur_execution::{Sequencer, SessionPosition, Stamp};
 use decision_delay::DecisionDelay;
 use reconciliation::Reconciler;

@@ -26,7 +26,7 @@ use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::storage::Storage;
-use concur_core::{ApplyContext, BatchId, StateMachine, Time};
+use concur_base::{ApplyContext, BatchId, StateMachine, Time};
 use concur_execution::{AppliedTable, CapturedEntries, ReplayEntry};
 
 /// The number of election timeouts that a captured state may take to arrive before another member captures its own.

@@ -2,7 +2,7 @@
 
 use crate::api::Output;
 use crate::context::Context;
-use concur_core::{Frontier, REPLICAS_MAX, ReadId, ReplicaId, ReplicaSet};
+use concur_base::{Frontier, REPLICAS_MAX, ReadId, ReplicaId, ReplicaSet};
 use concur_execution::Sequencer;
 use concur_network::Body;
 use std::collections::{BTreeMap, VecDeque};

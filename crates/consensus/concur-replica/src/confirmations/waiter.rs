@@ -3,7 +3,7 @@
 use crate::api::{Output, Reply, RequestId};
 use crate::context::Context;
 use crate::peers::Peers;
-use concur_core::{Frontier, ReadId, ReplicaId, ReplicaSet, Time};
+use concur_base::{Frontier, ReadId, ReplicaId, ReplicaSet, Time};
 use concur_execution::Sequencer;
 use concur_network::Body;
 use std::collections::{BTreeMap, VecDeque};

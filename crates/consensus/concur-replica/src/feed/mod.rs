@@ -5,7 +5,7 @@ pub(crate) mod receiver;
 pub(crate) mod sender;
 mod window;
 
-use concur_core::Frontier;
+use concur_base::Frontier;
 use receiver::FeedReceiver;
 use sender::FeedSender;
 

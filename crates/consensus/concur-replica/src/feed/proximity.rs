@@ -11,7 +11,7 @@
 use crate::api::Output;
 use crate::context::Context;
 use crate::peers::group_view::GroupView;
-use concur_core::{ReplicaId, ReplicaSet, Time};
+use concur_base::{ReplicaId, ReplicaSet, Time};
 use concur_network::Body;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::peers::group_view::GroupView;
 
-use concur_core::{BootCount, Epoch, Frontier, Instance, Ordering, ReplicaId, ReplicaSet, Time, Value};
+use concur_base::{BootCount, Epoch, Frontier, Instance, Ordering, ReplicaId, ReplicaSet, Time, Value};
 use concur_execution::Sequencer;
 use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeSet;

@@ -14,7 +14,7 @@
 use super::window::{CHUNKS_IN_FLIGHT_MAX, FeedWindow};
 use crate::api::Output;
 use crate::context::Context;
-use concur_core::{Epoch, Frontier, ReplicaId, ReplicaSet, Time};
+use concur_base::{Epoch, Frontier, ReplicaId, ReplicaSet, Time};
 use concur_execution::NextDecision;
 use concur_network::{Body, FeedChunk, FeedEntry, FeedPosition};
 use std::collections::BTreeMap;

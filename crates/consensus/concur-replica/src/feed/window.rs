@@ -1,7 +1,7 @@
 //! The window of recently applied entries from which feeds are served.
 
-use concur_core::internal::shrink_if_sparse;
-use concur_core::{Epoch, Frontier, Instance, Value, Wire};
+use concur_base::helpers::shrink_if_sparse;
+use concur_base::{Epoch, Frontier, Instance, Value, Wire};
 use concur_network::FeedEntry;
 use concur_peers::Configuration;
 use std::collections::VecDeque;
@@ -133,7 +133,7 @@ impl FeedWindow {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use concur_core::{Batch, BatchId, BootCount, Footprint, ReplicaId, Run};
+    use concur_base::{Batch, BatchId, BootCount, Footprint, ReplicaId, Run};
 
     fn feed_entry(number: u64, is_noop: bool) -> FeedEntry {
         let id = BatchId { origin: ReplicaId(0), boot: BootCount(1), number };

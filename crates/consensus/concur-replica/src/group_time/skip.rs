@@ -8,7 +8,7 @@ use super::{GroupTime, SESSION_TICKS_PER_TTL, TICK_INTERVAL};
 use crate::applied_state::AppliedState;
 use crate::context::{Context, to_millis};
 use crate::peers::Peers;
-use concur_core::{Epoch, Phase, ReplicaSet, StateMachine, Time, wire_struct};
+use concur_base::{Epoch, Phase, ReplicaSet, StateMachine, Time, wire_struct};
 use std::time::Duration;
 
 /// The first feature level at which ticks may skip time.

@@ -9,7 +9,7 @@ use super::{ChangeComponents, Membership};
 use crate::api::Output;
 use crate::peers::LAG_INSTANCES_MAX;
 use crate::peers::group_view::GroupView;
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_peers::{Change, DIRECTORY_LEVEL, Role};
 
 /// A live voter that lags by more decisions than this is demoted until it has caught up.

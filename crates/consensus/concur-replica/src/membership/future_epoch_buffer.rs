@@ -1,6 +1,6 @@
 //! A buffer for messages of epochs that this replica has not entered yet.
 
-use concur_core::{Epoch, ReplicaId};
+use concur_base::{Epoch, ReplicaId};
 use concur_network::Body;
 use std::collections::VecDeque;
 

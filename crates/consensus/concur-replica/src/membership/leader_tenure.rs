@@ -1,6 +1,6 @@
 //! Leader tenures as observed by this replica, and the hold-down period before a transfer to a preferred voter.
 
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use std::time::Duration;
 
 /// The maximum number of times that the hold-down period doubles: 10 s become 320 s.

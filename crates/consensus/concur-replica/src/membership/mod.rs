@@ -16,7 +16,7 @@ use crate::proposer::Proposer;
 use crate::replication::Replication;
 use crate::slow_members::SlowMembers;
 use crate::storage::Storage;
-use concur_core::{ReplicaSet, Time};
+use concur_base::{ReplicaSet, Time};
 use concur_peers::Configuration;
 use future_epoch_buffer::FutureEpochBuffer;
 use leader_tenure::LeaderTenure;

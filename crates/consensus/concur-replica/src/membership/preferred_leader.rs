@@ -28,7 +28,7 @@ use crate::api::Output;
 use crate::context::Context;
 use crate::peers::group_view::GroupView;
 use crate::proposer::Proposer;
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_peers::{Change, OPERATOR_CHANGE_LEVEL, Role};
 
 impl Membership {

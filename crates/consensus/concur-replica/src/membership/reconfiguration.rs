@@ -11,7 +11,7 @@ use crate::api::{Output, Reply, RequestId};
 use crate::applied_state::current_stamp;
 use crate::context::Context;
 use crate::peers::group_view::GroupView;
-use concur_core::{ReplicaId, ReplicaSet, Time, Wire};
+use concur_base::{ReplicaId, ReplicaSet, Time, Wire};
 use concur_execution::Level;
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 use std::time::Duration;

@@ -6,7 +6,7 @@
 
 use crate::api::Output;
 use crate::context::Context;
-use concur_core::Time;
+use concur_base::Time;
 use concur_network::Body;
 
 /// The feature level from which members send terms, and a ballot always adds to the term.

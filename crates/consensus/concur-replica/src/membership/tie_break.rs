@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::peers::{Peer, Peers};
 use crate::replication::Replication;
 use crate::sleep::Sleep;
-use concur_core::{CommitPath, Config, Epoch, Mark, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Ticket, Time};
+use concur_base::{CommitPath, Config, Epoch, Mark, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Ticket, Time};
 use concur_peers::{Change, ChangeError, Configuration};
 use std::cmp::Reverse;
 use std::sync::Arc;

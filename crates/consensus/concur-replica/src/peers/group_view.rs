@@ -3,7 +3,7 @@
 use super::{Peer, Peers};
 use crate::api::PeerStatus;
 use crate::context::Context;
-use concur_core::{Frontier, ReplicaId, ReplicaSet};
+use concur_base::{Frontier, ReplicaId, ReplicaSet};
 use concur_execution::Sequencer;
 
 /// The progress of all members, as this replica knows it.

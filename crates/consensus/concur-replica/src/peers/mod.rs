@@ -4,7 +4,7 @@ pub(crate) mod group_view;
 pub(crate) mod progress;
 
 use crate::context::Context;
-use concur_core::{Epoch, Frontier, Health, Instance, ReplicaId, ReplicaSet, Time};
+use concur_base::{Epoch, Frontier, Health, Instance, ReplicaId, ReplicaSet, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

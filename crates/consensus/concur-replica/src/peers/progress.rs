@@ -5,7 +5,7 @@ use crate::api::Output;
 use crate::context::Context;
 use crate::replication::Replication;
 use crate::storage::Storage;
-use concur_core::{AnyInput, Frontier, Health, ReplicaId, ReplicaSet, Time};
+use concur_base::{AnyInput, Frontier, Health, ReplicaId, ReplicaSet, Time};
 use concur_execution::Sequencer;
 use concur_network::Body;
 

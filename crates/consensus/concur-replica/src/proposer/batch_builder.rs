@@ -9,7 +9,7 @@ use crate::api::{Output, Refused, RequestId};
 use crate::batch_item::Item;
 use crate::context::Context;
 use crate::replication::Replication;
-use concur_core::{AnyInput, Batch, BatchId, Footprint, Frontier, Ordering, StateMachine, Time, Value, Wire};
+use concur_base::{AnyInput, Batch, BatchId, Footprint, Frontier, Ordering, StateMachine, Time, Value, Wire};
 use concur_execution::SessionPosition;
 
 impl Proposer {

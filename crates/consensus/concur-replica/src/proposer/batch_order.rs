@@ -26,7 +26,7 @@ use super::lane::Lane;
 use crate::api::{Output, RequestId};
 use crate::batch_item::Item;
 use crate::context::Context;
-use concur_core::{BatchId, Footprint, Ordering, Time, Wire};
+use concur_base::{BatchId, Footprint, Ordering, Time, Wire};
 
 /// The first feature level at which batches name their predecessors.
 pub(crate) const BATCH_ORDER_LEVEL: u32 = 2;

@@ -13,7 +13,7 @@
 //! cores). It costs a wait of at most 10 ms with the default `batch_spacing`.
 
 use super::windowed_min::WindowedMin;
-use concur_core::{BatchId, ReplicaId, ReplicaSet, Time, Value};
+use concur_base::{BatchId, ReplicaId, ReplicaSet, Time, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -109,7 +109,7 @@ impl BatchBundler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Batch, BootCount, Footprint};
+    use concur_base::{Batch, BootCount, Footprint};
 
     const MS: Duration = Duration::from_millis(1);
     const WAIT_MAX: Duration = Duration::from_millis(10);

@@ -4,7 +4,7 @@
 //! number. Nothing is counted without a backlog.
 
 use crate::api::ClientId;
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 const COUNTER_BITS: u32 = 12;

@@ -2,7 +2,7 @@
 
 use crate::api::{ClientId, Priority, RequestId};
 use crate::batch_item::Item;
-use concur_core::{Footprint, Frontier, Time};
+use concur_base::{Footprint, Frontier, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@
 //!
 //! Batches are paced over the commit latency. Sent together, they would leave each link and disk idle while they cross the others.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// The smallest window. A larger command is proposed alone.

@@ -3,7 +3,7 @@
 //! The *demand* is the number of commands that are queued, in flight or rejected. A closed loop cannot raise it above the number of its
 //! clients, however slow the group is. An open loop above the capacity raises it for as long as it runs.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// The demand is growing after this many new peaks, at least [`RISE_INTERVAL_MIN`] apart. A burst has fewer.

@@ -16,7 +16,7 @@ use crate::api::Output;
 use crate::context::{Context, RETRY_DELAY_MIN};
 use crate::peers::Peers;
 use crate::replication::Replication;
-use concur_core::{AnyInput, BatchId, Refusal, ReplicaId, ReplicaSet, Time, Value};
+use concur_base::{AnyInput, BatchId, Refusal, ReplicaId, ReplicaSet, Time, Value};
 use concur_execution::AppliedTable;
 use concur_network::Body;
 

@@ -3,7 +3,7 @@
 use super::lane::Lane;
 use crate::api::RequestId;
 use crate::context::{Context, RETRY_DELAY_MIN};
-use concur_core::{BatchId, ReplicaId, Time, Value};
+use concur_base::{BatchId, ReplicaId, Time, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

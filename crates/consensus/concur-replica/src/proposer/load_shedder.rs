@@ -18,7 +18,7 @@ use super::client_usage::ClientUsage;
 use super::command_queue::{CommandQueue, QueuedCommand};
 use super::demand_trend::DemandTrend;
 use crate::api::{Priority, RequestId};
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// How long the delay may exceed its target before commands are rejected. Rejections also continue until none was needed for this long.

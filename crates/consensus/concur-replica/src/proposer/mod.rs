@@ -32,7 +32,7 @@ use crate::replication::Replication;
 use batch_order::BATCH_ORDER_LEVEL;
 use bundler::BatchBundler;
 use command_queue::{CommandQueue, QueuedCommand};
-use concur_core::{AnyInput, BatchId, CommitPath, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
+use concur_base::{AnyInput, BatchId, CommitPath, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer};
 use concur_peers::{ChangeError, Configuration, Outcome};
 use congestion_window::{CommitSample, CongestionWindow};

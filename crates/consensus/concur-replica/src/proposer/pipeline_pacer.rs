@@ -3,7 +3,7 @@
 use super::lane::Lane;
 use super::windowed_min::WindowedMin;
 use crate::network_delay::NetworkDelay;
-use concur_core::{Epoch, ReplicaId, Time};
+use concur_base::{Epoch, ReplicaId, Time};
 use std::time::Duration;
 
 /// A new sample has a weight of one in this many in the mean latency.

@@ -7,7 +7,7 @@
 //! carried is kept until they are saturated, the leader changes or a peer reconnects.
 
 use super::congestion_window::HOLD_TIME;
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// The first limit. A larger command is proposed alone.

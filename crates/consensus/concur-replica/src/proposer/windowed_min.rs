@@ -1,6 +1,6 @@
 //! `WindowedMin` tracks the minimum of recent latency samples.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// A sample is retained for between one and two windows of this length.

@@ -8,7 +8,7 @@ use crate::api::Output;
 use crate::context::Context;
 use crate::peers::Peers;
 use crate::replication::Replication;
-use concur_core::{AnyInput, BootCount, Footprint, Frontier, Ordering, ReadId, Refusal, ReplicaId, ReplicaSet, Time};
+use concur_base::{AnyInput, BootCount, Footprint, Frontier, Ordering, ReadId, Refusal, ReplicaId, ReplicaSet, Time};
 use concur_network::Body;
 use std::collections::btree_map::Entry;
 use std::time::Duration;

@@ -22,7 +22,7 @@
 use super::{GrantedReads, PendingRead, Reads, Timestamp, reject_read};
 use crate::api::{LocalReadCounts, Output, Refused};
 use crate::context::{Context, RETRY_DELAY_MIN};
-use concur_core::{Footprint, Frontier, ReadId, ReplicaSet, Span, Time};
+use concur_base::{Footprint, Frontier, ReadId, ReplicaSet, Span, Time};
 use concur_execution::Sequencer;
 use concur_network::Body;
 use std::collections::{BTreeMap, VecDeque};

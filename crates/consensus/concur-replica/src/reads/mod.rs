@@ -16,7 +16,7 @@ use crate::api::{Output, Refused, Reply, RequestId};
 use crate::applied_state::{AppliedState, current_stamp};
 use crate::context::Context;
 use bytes::Bytes;
-use concur_core::{Footprint, Frontier, Ordering, ReadId, ReplicaId, StateMachine, Time};
+use concur_base::{Footprint, Frontier, Ordering, ReadId, ReplicaId, StateMachine, Time};
 use concur_execution::Level;
 use lease::ReadLease;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use crate::api::Output;
 use crate::applied_state::AppliedState;
 use crate::context::Context;
 use crate::lock_waiters::{BlockedRequest, LockWaiters, Retry};
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_execution::Level;
 
 impl Reads {

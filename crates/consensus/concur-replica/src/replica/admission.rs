@@ -11,7 +11,7 @@ use crate::relay::handle_leader_query;
 use crate::session_limits;
 use crate::snapshot::sender::ChunkRequest;
 use bytes::Bytes;
-use concur_core::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine, Wire};
+use concur_base::{AnyInput, Epoch, Footprint, Frontier, Health, Ordering, REPLICAS_MAX, Refusal, ReplicaId, Span, StateMachine, Wire};
 use concur_execution::Consistency;
 use concur_network::{Body, CoalescedMessages, EncodedChunk, Envelope};
 use concur_peers::{ChangeError, Outcome};

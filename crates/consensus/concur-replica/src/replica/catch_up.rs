@@ -4,7 +4,7 @@ use super::Replica;
 use crate::api::{Decision, InstalledSnapshot, MALFORMED_SNAPSHOT_NOTE, Output};
 use crate::divergence::drop_obsolete_reports;
 use crate::snapshot::receiver::ReceivedSnapshot;
-use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
+use concur_base::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
 use concur_execution::{DigestComparison, NextDecision, Sequencer};
 use concur_network::{EncodedChunk, FeedChunk, FeedEntry};
 

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::api::{Divergence, Output};
-use concur_core::{ReplicaId, ReplicaSet, StateMachine, Time};
+use concur_base::{ReplicaId, ReplicaSet, StateMachine, Time};
 use concur_network::Body;
 
 impl<M: StateMachine> Replica<M> {

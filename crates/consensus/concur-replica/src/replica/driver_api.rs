@@ -7,7 +7,7 @@ use crate::group_time::MeasuredSkip;
 use crate::storage::truncation::needed_retention;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
-use concur_core::{Change, DetailedInspection, Inspection, Loader, Mark, Pieces, Records, ReplicaSet, StateMachine, StoredState, Wire};
+use concur_base::{Change, DetailedInspection, Inspection, Loader, Mark, Pieces, Records, ReplicaSet, StateMachine, StoredState, Wire};
 use concur_execution::{Level, Stamp};
 use std::sync::Arc;
 
@@ -138,7 +138,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The last ticket for which a message waits. The driver may delay the sync of later records, such as those of decisions.
-    pub fn awaited_ticket(&self) -> Option<concur_core::Ticket> {
+    pub fn awaited_ticket(&self) -> Option<concur_base::Ticket> {
         self.replication.awaited_ticket()
     }
 

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::api::{Decision, Output};
 use crate::replication::{HeldMessage, Route};
-use concur_core::{AnyEffect, AnyInput, Pieces, Refusal, ReplicaSet, SplitEffect, StateMachine};
+use concur_base::{AnyEffect, AnyInput, Pieces, Refusal, ReplicaSet, SplitEffect, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
     /// Passes all queued inputs to the protocol and performs the effects. Returns whether there was any input.

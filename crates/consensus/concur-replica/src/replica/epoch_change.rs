@@ -42,7 +42,7 @@ use crate::divergence::drop_obsolete_reports;
 use crate::group_time::enable_group_time;
 use crate::lifecycle::{EpochChange, Lifecycle};
 use bytes::Bytes;
-use concur_core::{AnyBoot, AnyInput, Epoch, Health, Mark, ReconfigEntry, ReplicaSet, Rng, StateMachine, Time, Wire};
+use concur_base::{AnyBoot, AnyInput, Epoch, Health, Mark, ReconfigEntry, ReplicaSet, Rng, StateMachine, Time, Wire};
 use concur_execution::{Level, Sequencer};
 use concur_peers::{Configuration, Outcome};
 

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::api::Output;
 use bytes::Bytes;
-use concur_core::{StateMachine, Value};
+use concur_base::{StateMachine, Value};
 use concur_execution::NextDecision;
 
 impl<M: StateMachine> Replica<M> {

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::api::{Output, Refused};
-use concur_core::{ReplicaSet, StateMachine};
+use concur_base::{ReplicaSet, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
     /// Expires requests and idle sessions, reports progress, and proposes automatic changes.

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::api::{MemberState, Output};
 use crate::sleep::SLEEP_LEVEL;
-use concur_core::{AnyInput, Health, ReplicaId, ReplicaSet, StateMachine};
+use concur_base::{AnyInput, Health, ReplicaId, ReplicaSet, StateMachine};
 use concur_network::{Body, IdlePosition, SleepMessage};
 use concur_peers::Role;
 use std::time::Duration;

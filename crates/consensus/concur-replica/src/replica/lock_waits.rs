@@ -6,7 +6,7 @@ use crate::batch_item::Item;
 use crate::lock_waiters::{BlockedRequest, LockWaiters, Retry};
 use crate::proposer::command_queue::QueuedCommand;
 use crate::reads::PendingRead;
-use concur_core::{StateMachine, Time};
+use concur_base::{StateMachine, Time};
 
 impl<M: StateMachine> Replica<M> {
     /// Retries the requests whose keys are free, and updates the reservation for the others.

@@ -35,7 +35,7 @@ use crate::sleep::Sleep;
 use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
-use concur_core::{StateMachine, Time};
+use concur_base::{StateMachine, Time};
 
 /// One member's replica of one group.
 ///
@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Offers the round trips to the other members, without queues and pauses; zero stands for an unknown one. A driver calls this before
     /// each step, and the replica asks about once a second. Otherwise it pipelines only at long commit latencies.
-    pub fn offer_round_trips(&mut self, round_trip_to: impl Fn(concur_core::ReplicaId) -> std::time::Duration) {
+    pub fn offer_round_trips(&mut self, round_trip_to: impl Fn(concur_base::ReplicaId) -> std::time::Duration) {
         if self.cx.network_delay.is_update_due(self.cx.now) {
             let leader = self.cx.inspect().leader;
             self.cx.network_delay.update(round_trip_to, leader, &self.cx.settings.config, self.cx.now);

@@ -26,7 +26,7 @@ use crate::snapshot::Snapshots;
 use crate::storage::Storage;
 use crate::stored_state::{MachineStoredState, ReplicaMetadata};
 use bytes::Bytes;
-use concur_core::{AnyBoot, Corrupt, Epoch, LinkDelays, Mark, Reader, ReplicaSet, Rng, StateMachine, StoredState, Time, Wire};
+use concur_base::{AnyBoot, Corrupt, Epoch, LinkDelays, Mark, Reader, ReplicaSet, Rng, StateMachine, StoredState, Time, Wire};
 use concur_execution::Sequencer;
 use std::sync::Arc;
 

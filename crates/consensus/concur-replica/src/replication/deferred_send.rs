@@ -16,7 +16,7 @@
 //! and watches and local reads at the other voters lag by as much.
 
 use crate::context::Context;
-use concur_core::{AnyInput, Phase, ReplicaId, ReplicaSet, Value};
+use concur_base::{AnyInput, Phase, ReplicaId, ReplicaSet, Value};
 
 /// The state with which a leader selects the voters that receive a proposal immediately.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 //! Timers allow for saturated links, but an urgent request can be repeated, and its large response would then be queued again each time.
 
 use crate::context::Context;
-use concur_core::{Pieces, ReplicaId, ReplicaSet, Time};
+use concur_base::{Pieces, ReplicaId, ReplicaSet, Time};
 use std::collections::VecDeque;
 
 /// Smaller messages are cheaper to send again than to compare.

@@ -9,7 +9,7 @@ mod thrifty;
 use crate::api::Output;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, Instance, Pieces, ReplicaSet, Rng, SplitEffect, StartContext, Ticket, Time};
+use concur_base::{AnyBoot, AnyEffect, AnyInput, Corrupt, Instance, Pieces, ReplicaSet, Rng, SplitEffect, StartContext, Ticket, Time};
 use deferred_send::DeferredSendState;
 use duplicate_filter::DuplicateFilter;
 use protocol_retry::ProtocolRetry;
@@ -104,7 +104,7 @@ impl Replication {
         }
     }
 
-    /// See [`concur_core::Protocol::force_decisions`]. Returns the instances in the order of their decisions.
+    /// See [`concur_base::Protocol::force_decisions`]. Returns the instances in the order of their decisions.
     pub(crate) fn force_decisions(&mut self, cx: &mut Context) -> Vec<Instance> {
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
             let mut effects = Vec::new();

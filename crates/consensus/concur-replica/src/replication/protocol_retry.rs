@@ -1,6 +1,6 @@
 //! `ProtocolRetry` times the retries of requests that the protocol could not serve yet.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// The retry timer for requests that the protocol could not serve: batches without a known leader, and reads without a barrier.

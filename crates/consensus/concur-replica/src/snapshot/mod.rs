@@ -3,7 +3,7 @@
 pub(crate) mod receiver;
 pub(crate) mod sender;
 
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use receiver::SnapshotReceiver;
 use sender::SnapshotSender;
 

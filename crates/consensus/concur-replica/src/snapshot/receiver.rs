@@ -18,7 +18,7 @@ use crate::peers::group_view::GroupView;
 use crate::replication::Replication;
 use crate::stored_state::{MACHINE_PREFIX, MachineStoredState, ReplicaMetadata};
 use bytes::Bytes;
-use concur_core::{AnyInput, Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, ReplicaSet, StateMachine, StoredState, Time};
+use concur_base::{AnyInput, Corrupt, EncodedEntries, Frontier, Loader, Mark, ReplicaId, ReplicaSet, StateMachine, StoredState, Time};
 use concur_execution::AppliedTable;
 use concur_network::{Body, EncodedChunk};
 use concur_peers::Configuration;

@@ -11,7 +11,7 @@
 use crate::api::{OutgoingMessage, Output, ViewChunk, ViewRequest};
 use crate::context::Context;
 use crate::feed::sender::FeedSender;
-use concur_core::{Frontier, ReplicaId, ReplicaSet, Time};
+use concur_base::{Frontier, ReplicaId, ReplicaSet, Time};
 use concur_execution::Sequencer;
 use concur_network::{Body, EncodedChunk};
 use std::collections::{BTreeMap, VecDeque};

@@ -13,7 +13,7 @@ use crate::applied_state::AppliedState;
 use crate::context::Context;
 use crate::stored_state::{CONFIGURATION_KEY, MACHINE_PREFIX, MARK_KEY, REPLICA_PREFIX, prefix_keys};
 use bytes::Bytes;
-use concur_core::{Change, Epoch, Frontier, StateMachine, Wire};
+use concur_base::{Change, Epoch, Frontier, StateMachine, Wire};
 
 /// While the driver defers writes, a step emits a write batch only at this multiple of the usual size.
 const DEFERRAL_FACTOR: u64 = 16;

@@ -9,7 +9,7 @@ use crate::peers::{LAG_INSTANCES_MAX, Peer, Peers, liveness_timeout};
 use crate::relay::Relay;
 use crate::replication::Replication;
 use crate::snapshot::sender::SnapshotSender;
-use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
+use concur_base::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
 
 /// The size of the decisions that stay in memory although every member has stored them. A member that was just removed still needs the last.
 const STORED_RETENTION_BYTES: usize = 256 << 10;

@@ -2,7 +2,7 @@
 
 use crate::test_cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{Footprint, ReplicaId};
+use concur_base::{Footprint, ReplicaId};
 use concur_replica::{Consistency, Event, Output, Request, RequestId};
 
 fn step(cluster: &mut TestCluster, index: usize, events: impl IntoIterator<Item = Event>) -> Output {

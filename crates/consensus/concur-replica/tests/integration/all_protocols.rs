@@ -3,7 +3,7 @@
 use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{Ordering, Rng, SessionId};
+use concur_base::{Ordering, Rng, SessionId};
 use concur_replica::{Refused, Request, SessionPosition};
 use std::time::Duration;
 
@@ -124,7 +124,7 @@ fn idle_sessions_expire_on_every_member() {
 #[test]
 fn open_session_does_not_slow_commands_in_a_partial_order() {
     let has_fast_path =
-        |setup: &Setup| setup.order == concur_core::Ordering::Partial && setup.strategy.traits.delay == concur_core::CommitPath::Fast;
+        |setup: &Setup| setup.order == concur_base::Ordering::Partial && setup.strategy.traits.delay == concur_base::CommitPath::Fast;
     for setup in protocol_setups(3).filter(has_fast_path) {
         let one_way_delay = Duration::from_millis(30);
         let mut cluster = start_ready_cluster(Setup { one_way_delay, timeout_factor: 5, has_deadlines: false, ..setup });
@@ -473,7 +473,7 @@ fn multi_key_reads_in_a_partial_order_must_carry_a_query_to_commit() {
         let mut cluster = start_ready_cluster(setup);
         let multi_key_read = |query: Option<Bytes>| Request::Read {
             consistency: concur_replica::Consistency::Strong,
-            footprint: concur_core::Footprint::Everything,
+            footprint: concur_base::Footprint::Everything,
             query,
             timeout: Duration::from_secs(5),
         };

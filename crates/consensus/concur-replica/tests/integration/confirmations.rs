@@ -1,7 +1,7 @@
 //! The execution `everywhere`: a reply waits for the connected members, within a bound, and names those that have not confirmed.
 
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::{Health, ReplicaId, ReplicaSet, SessionId, Strategy};
+use concur_base::{Health, ReplicaId, ReplicaSet, SessionId, Strategy};
 use concur_replica::{Event, Request, SessionPosition};
 use std::time::Duration;
 

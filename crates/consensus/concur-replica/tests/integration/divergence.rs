@@ -1,7 +1,7 @@
 //! Tests that members compare digests, and that a diverged member is isolated and rebuilt.
 
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::{ReplicaId, ReplicaSet, Strategy};
+use concur_base::{ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Change, Outcome};
 use concur_replica::{DIGEST_COMPARISON_KEY, Divergence, MemberState, Refused, is_diverged, stored_key};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::sum_machine::{SLOW_AMOUNT, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::{Epoch, Frontier, ReplicaId, Rng};
+use concur_base::{Epoch, Frontier, ReplicaId, Rng};
 use concur_peers::{Change, ChangeError, Configuration, Newcomer, Outcome, Role};
 use concur_replica::{Consistency, MemberState, Refused, Request};
 use std::sync::Arc;
@@ -395,7 +395,7 @@ fn concurrent_changes_have_one_winner() {
             |at: usize| cluster.send_request(at, Request::Change { change: address_change(at as u8), timeout: Duration::from_secs(30) });
         let request_ids = [0, 1, 1].map(request_change);
         let outcomes: Vec<Outcome> =
-            request_ids.iter().map(|&request_id| concur_core::Wire::from_bytes(&cluster.await_ok(request_id).body).unwrap()).collect();
+            request_ids.iter().map(|&request_id| concur_base::Wire::from_bytes(&cluster.await_ok(request_id).body).unwrap()).collect();
         let committed_count = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done(_))).count();
         assert!(committed_count >= 1, "{outcomes:?}");
         let is_expected = |outcome: &Outcome| match outcome {
@@ -423,7 +423,7 @@ fn changes_without_a_quorum_are_rejected() {
         assert_eq!(configuration(&cluster, 1), initial_configuration);
         let request = Request::Read {
             consistency: Consistency::Eventual,
-            footprint: concur_core::Footprint::Everything,
+            footprint: concur_base::Footprint::Everything,
             query: None,
             timeout: ELECTION_TIMEOUT,
         };
@@ -638,7 +638,7 @@ impl RandomRun {
         panic!("the members did not converge: {:#?}", self.cluster.nodes.iter().map(status).collect::<Vec<_>>());
     }
 
-    fn assert_commands_applied_once(&self, members: concur_core::ReplicaSet) {
+    fn assert_commands_applied_once(&self, members: concur_base::ReplicaSet) {
         for index in members.iter().map(|id| usize::from(id.0)) {
             for &(request_id, key) in &self.sent_commands {
                 let count = self.cluster.applied_count(index, key);

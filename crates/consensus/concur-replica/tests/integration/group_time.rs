@@ -2,7 +2,7 @@
 //! deadlines.
 
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::{DEADLINE_TOLERANCE_MS, Health, ReplicaId};
+use concur_base::{DEADLINE_TOLERANCE_MS, Health, ReplicaId};
 use concur_network::{Body, Envelope};
 use concur_peers::{Change, Outcome};
 use concur_replica::Event;
@@ -74,7 +74,7 @@ fn clock_that_was_ahead_dates_later_commands_only_below_level_9() {
 
             let name = strategy.traits.name;
             let times_ms = &cluster.replica(0).machine().times_ms;
-            let keeps_highest = feature_level < concur_peers::SAFE_DEFAULTS_LEVEL && strategy.traits.order == concur_core::Ordering::Total;
+            let keeps_highest = feature_level < concur_peers::SAFE_DEFAULTS_LEVEL && strategy.traits.order == concur_base::Ordering::Total;
             assert_eq!(times_ms[1] + 29 * DAY_MS > times_ms[0], keeps_highest, "{name} at level {feature_level}: {times_ms:?}");
             for index in 1..3 {
                 assert_eq!(&cluster.replica(index).machine().times_ms, times_ms, "{name} at level {feature_level}");
@@ -104,7 +104,7 @@ fn deadline_of_whole_seconds_is_reached_within_the_tolerance() {
 }
 
 /// A cluster with a node's default timeouts and this round-trip time between members.
-fn wan_cluster(strategy: concur_core::Strategy, round_trip_ms: u64) -> TestCluster {
+fn wan_cluster(strategy: concur_base::Strategy, round_trip_ms: u64) -> TestCluster {
     let one_way_delay = Duration::from_millis(round_trip_ms / 2);
     let mut cluster = TestCluster::new(Setup {
         has_deadlines: true,
@@ -174,7 +174,7 @@ fn group_time_advances_while_a_member_is_partitioned() {
         );
         if !strategy.traits.has_leader {
             assert!(
-                cluster.replica(1).unresponsive_members().contains(concur_core::ReplicaId(isolated_index as u8)),
+                cluster.replica(1).unresponsive_members().contains(concur_base::ReplicaId(isolated_index as u8)),
                 "{}",
                 strategy.traits.name
             );
@@ -188,7 +188,7 @@ fn group_time_advances_while_a_member_is_partitioned() {
 }
 
 /// A cluster whose deadlines are an hour away, at the start of a skip.
-fn skipping_cluster(strategy: concur_core::Strategy) -> TestCluster {
+fn skipping_cluster(strategy: concur_base::Strategy) -> TestCluster {
     let mut cluster =
         TestCluster::new(Setup { has_deadlines: true, skippable_ms: 3_600_000, timeout_factor: 5, ..Setup::new(strategy, 3) });
     cluster.run_for(Duration::from_secs(60));

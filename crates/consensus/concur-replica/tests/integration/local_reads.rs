@@ -4,7 +4,7 @@ use crate::scripted_protocol::{Action, ScriptedProtocol, with_script};
 use crate::sum_machine::{SumMachine, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{Footprint, ReplicaSet, Strategy};
+use concur_base::{Footprint, ReplicaSet, Strategy};
 use concur_peers::{Change, Newcomer, Outcome};
 use concur_replica::{Consistency, Event, MemberState, RecoveredState, Request, RequestId, replay_log};
 use std::sync::Arc;

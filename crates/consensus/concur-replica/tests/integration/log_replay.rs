@@ -2,7 +2,7 @@
 
 use crate::sum_machine::{SumMachine, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::Ordering;
+use concur_base::Ordering;
 use concur_replica::{RecoveredState, ReplayedLog, replay_log};
 use std::time::Duration;
 

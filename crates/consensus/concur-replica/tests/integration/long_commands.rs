@@ -2,7 +2,7 @@
 
 use crate::sum_machine::{SLOW_AMOUNT, decode_sum};
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::{ReplicaId, Rng};
+use concur_base::{ReplicaId, Rng};
 use concur_peers::Change;
 use concur_replica::Request;
 use std::time::Duration;

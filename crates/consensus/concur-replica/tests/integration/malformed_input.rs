@@ -4,7 +4,7 @@ use crate::scripted_protocol::{ScriptedProtocol, with_script};
 use crate::sum_machine::decode_sum;
 use crate::test_cluster::{Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use concur_network::{Body, CoalescedMessages, Envelope, FeedChunk, FeedEntry, FeedPosition, SnapshotChunk};
 use concur_peers::Configuration;
 use concur_replica::{Event, Replica, Status};

@@ -2,7 +2,7 @@
 
 use crate::test_cluster::{Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{ReplicaId, Strategy};
+use concur_base::{ReplicaId, Strategy};
 use concur_network::{Body, Envelope, MemberSpeed};
 use concur_replica::{ClientId, CommandOptions, Event, Refused, Request, RequestId, SlowResource};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Preferred leaders: at startup, after a leader failure, and after an operator's override.
 
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_peers::{Change, OPERATOR_CHANGE_LEVEL, Outcome};
 use std::time::Duration;
 

@@ -3,14 +3,14 @@
 use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{Footprint, Instance, LaneId, Ordering};
+use concur_base::{Footprint, Instance, LaneId, Ordering};
 use concur_replica::{Consistency, Refused, Request, RequestId};
 use std::time::Duration;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn clusters() -> impl Iterator<Item = (&'static str, TestCluster)> {
-    let named_cluster = |&strategy: &concur_core::Strategy| (strategy.traits.name, TestCluster::new(Setup::new(strategy, 3)));
+    let named_cluster = |&strategy: &concur_base::Strategy| (strategy.traits.name, TestCluster::new(Setup::new(strategy, 3)));
     concur_decision::registry().iter().map(named_cluster)
 }
 

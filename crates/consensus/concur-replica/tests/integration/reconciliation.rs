@@ -1,7 +1,7 @@
 //! Tests that states which diverged at feature level 0 are reconciled at feature level 1.
 
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_replica::{Event, stored_key};
 use std::time::Duration;
 

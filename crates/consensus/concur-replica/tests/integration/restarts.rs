@@ -3,7 +3,7 @@
 use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_replica::{Consistency, Event, Refused, Request, RequestId};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A scripted single-voter protocol, for testing how a replica handles rejections, lost proposals and recovered decisions.
 
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 

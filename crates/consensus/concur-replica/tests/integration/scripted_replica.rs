@@ -4,7 +4,7 @@ use crate::scripted_protocol::{Action, ScriptedProtocol, encode_record, with_scr
 use crate::sum_machine::decode_sum;
 use crate::test_cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, Setup, TestCluster};
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     Batch, BatchId, BootCount, Footprint, Frontier, Health, Mark, ReadId, Refusal, ReplicaId, SessionId, Strategy, Value, Wire,
 };
 use concur_network::{Body, Envelope, SnapshotChunk};

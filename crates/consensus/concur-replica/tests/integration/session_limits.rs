@@ -2,7 +2,7 @@
 
 use crate::sum_machine::{LARGE_READ, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::SessionId;
+use concur_base::SessionId;
 use concur_replica::{Event, Refused, Reply, Request, RequestId, SessionPosition};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use crate::sum_machine::SumMachine;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::{Footprint, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{Footprint, ReplicaId, ReplicaSet, Strategy};
 use concur_replica::{Consistency, Event, RecoveredState, Refused, Request, SLEEP_LEVEL, replay_log};
 use std::time::Duration;
 
@@ -142,6 +142,6 @@ fn group_time_advances_during_sleep() {
         cluster.run_until("all sleep", |cluster| sleeper_count(cluster) == 3);
         let initial_ms = cluster.replica(0).machine().elapsed_ms;
         cluster.run_for(Duration::from_secs(10));
-        assert!((cluster.replica(0).machine().elapsed_ms - initial_ms).abs_diff(10_000) <= concur_core::DEADLINE_TOLERANCE_MS);
+        assert!((cluster.replica(0).machine().elapsed_ms - initial_ms).abs_diff(10_000) <= concur_base::DEADLINE_TOLERANCE_MS);
     }
 }

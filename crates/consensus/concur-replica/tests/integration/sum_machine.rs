@@ -1,7 +1,7 @@
 //! A small state machine: a sum for each key.
 
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, ReplyNeeds, StateMachine};
+use concur_base::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, ReplyNeeds, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const SLOW_AMOUNT: u8 = 77;

@@ -5,7 +5,7 @@
 
 use crate::sum_machine::SumMachine;
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use concur_network::Fanout;
 use concur_peers::{Change as Reconfiguration, Configuration, Outcome};
 use concur_replica::*;

@@ -1,7 +1,7 @@
 //! Tests of thrifty fan-out that need connection hints, feature levels or mixed settings. The simulator's tests measure its latency.
 
 use crate::test_cluster::{HEARTBEAT_INTERVAL, Setup, TestCluster};
-use concur_core::{Health, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{Health, ReplicaId, ReplicaSet, Strategy};
 use concur_network::{Body, Envelope, check_thrifty};
 use concur_replica::Event;
 use std::time::Duration;

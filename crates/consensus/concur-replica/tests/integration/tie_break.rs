@@ -1,7 +1,7 @@
 //! A group with four voters continues with the pair to which its arbiter has granted the epoch.
 
 use crate::test_cluster::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, Setup, TestCluster};
-use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{Epoch, Phase, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Change, ChangeError, Outcome};
 use concur_replica::{Event, MemberState, Tie};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use super::operation::{NamespaceGoal, NodeGoal, OperationHandle};
 use super::{CallResult, Reason, id_or_random, pb, unknown_namespace};
 use crate::NativeFrontend;
 use crate::directory::{Sender, approval_of, filter_reply};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::proto::{check_blind_survive, has_blind_survive};
 use concur_directory::{
     AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, DirectoryError, NamespaceChange, NamespaceUpdate, NamespaceView,

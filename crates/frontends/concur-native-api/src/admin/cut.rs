@@ -5,7 +5,7 @@ use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
 use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header, rejection_status};
 use concur_access::{AdminScope, Caller};
-use concur_core::{ErrorCause, GroupId};
+use concur_base::{ErrorCause, GroupId};
 use concur_directory::AuditEvent;
 use concur_kv::KvError;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};

@@ -9,7 +9,7 @@ use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
 use bytes::Bytes;
 use concur_access::AdminScope;
-use concur_core::{ErrorCause, GroupId, Level, Wire};
+use concur_base::{ErrorCause, GroupId, Level, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
 use concur_kv::purge::ErasureMatch;
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
@@ -208,7 +208,7 @@ pub(super) fn checked_range_end(group: &GroupEntry, key: &Bytes, range_end: &Byt
     match (key.is_empty(), is_prefix, range_end.is_empty()) {
         (true, ..) => Err(rejection(Reason::Invalid, KvError::EmptyKey.text())),
         (_, true, false) => Err(rejection(Reason::Invalid, "set either `prefix` or `range_end`")),
-        (_, true, true) => Ok(concur_core::internal::prefix_end(key).into()),
+        (_, true, true) => Ok(concur_base::helpers::prefix_end(key).into()),
         (_, false, _) => Ok(range_end.clone()),
     }
 }

@@ -5,7 +5,7 @@ use super::{CallResult, Reason, or_default, pb, unknown_namespace};
 use crate::access::credentials_of;
 use crate::{NativeFrontend, check_namespace_header, rejection_status};
 use concur_access::AdminScope;
-use concur_core::{Epoch, GroupId, Phase, Strategy, Wire};
+use concur_base::{Epoch, GroupId, Phase, Strategy, Wire};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::apply::{Approval, reconfiguration_risk};
 use concur_directory::proto::{change_reason, configuration_to_proto, url_of};

@@ -1,6 +1,6 @@
 //! `OperationHandle` names the goal of a change. No node stores it: any node computes the progress from a listing of the directory.
 
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{ClusterView, Goal, NamespaceState, NamespaceView, Progress};
 use concur_proto::concur::admin::v1 as pb;
 use pb::operation::State;

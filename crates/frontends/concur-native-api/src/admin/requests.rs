@@ -6,7 +6,7 @@ use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
 use concur_access::{AdminScope, Caller};
-use concur_core::ErrorCause;
+use concur_base::ErrorCause;
 use concur_directory::OperatorRole;
 use concur_kv_grpc::{denial_status, namespace_response};
 use concur_kv_service::auth::Credentials;

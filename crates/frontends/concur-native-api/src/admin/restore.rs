@@ -8,7 +8,7 @@ use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use bytes::{Buf, Bytes};
 use concur_access::{AdminScope, Caller};
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::{AdminRequest, Directory, RestoreRequest};
 use concur_kv::cross_txn::SHARD_STATE_KEY;
 use concur_kv::keyspace::ShardAssignment;

@@ -2,8 +2,8 @@
 
 use super::{Reason, pb};
 use crate::rejection_status;
-use concur_core::internal::prefix_end;
-use concur_core::{Footprint, Wire};
+use concur_base::helpers::prefix_end;
+use concur_base::{Footprint, Wire};
 use concur_kv_grpc::rejection;
 use concur_node::handle::Level;
 use concur_tree::{Command, ERASE_LEVEL, Outcome, Reply, Tree, TreeError};

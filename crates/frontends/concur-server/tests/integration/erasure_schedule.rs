@@ -1,6 +1,6 @@
 //! Runs the queues of many shards, the directory and the nodes' agents against each other, in virtual time.
 
-use concur_core::{ApplyContext, ApplyStep, Epoch, GroupId, ReplicaId, ReplyNeeds, StateMachine, Time};
+use concur_base::{ApplyContext, ApplyStep, Epoch, GroupId, ReplicaId, ReplyNeeds, StateMachine, Time};
 use concur_directory::health::assess_health;
 use concur_directory::{
     AdminReply, Agent, Author, ClusterView, Command, DIRECTORY_NAME, Directory, ErasureReceipt, GroupReport, History, HostingState, Job,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{IDENTITY, TestNode, TestOptions, etcd_with_mock_store};
 use bytes::Bytes;
-use concur_core::{Epoch, ReplicaId, Wire};
+use concur_base::{Epoch, ReplicaId, Wire};
 use concur_etcd_api::EtcdLimits;
 use concur_etcd_api::errors::{self, EtcdError};
 use concur_etcd_api::frontend::EtcdFrontend;

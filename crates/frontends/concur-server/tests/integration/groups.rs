@@ -4,8 +4,8 @@ mod scrub;
 
 use bytes::Bytes;
 use concur::{DecisionMaking, Member, Namespace, System};
+use concur_base::{ApplyContext, Corrupt, Footprint, ReplicaId, ReplicaSet, StateMachine};
 use concur_client::{Client, Options, Store};
-use concur_core::{ApplyContext, Corrupt, Footprint, ReplicaId, ReplicaSet, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::ConfigureNode;
@@ -324,7 +324,7 @@ async fn metrics_and_health_cover_every_running_group() {
 #[tokio::test]
 async fn health_probe_of_a_per_key_group_needs_a_quorum() {
     let cluster = TestCluster::start(3, 1);
-    let per_key_group = GroupOptions { order: concur_core::Ordering::Partial, ..cluster.group_options("keys", "store", "epaxos") };
+    let per_key_group = GroupOptions { order: concur_base::Ordering::Partial, ..cluster.group_options("keys", "store", "epaxos") };
     cluster.start_group(&per_key_group).await;
     cluster.wait_for_http_text(0, "/health?namespace=keys", r#""health":"true""#);
     for node in &cluster.nodes[1..] {

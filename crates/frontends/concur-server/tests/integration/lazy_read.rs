@@ -1,7 +1,7 @@
 //! Tests when a group's handle enqueues a request.
 
 use crate::test_server::TIMEOUT;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_kv::Kv;
 use concur_node::handle::{Handle, Level};
 use std::pin::pin;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::etcd_with_mock_store;
 use crate::test_server::{TIMEOUT, put, range_all};
-use concur_core::{Epoch, ReplicaId, Wire};
+use concur_base::{Epoch, ReplicaId, Wire};
 use concur_etcd_api::EtcdLimits;
 use concur_etcd_api::frontend::EtcdFrontend;
 use concur_http::{ServeLimits, Socket};

@@ -4,7 +4,7 @@
 //! time keep their clients until an operator decides otherwise. A later namespace never gets an exemption.
 
 use crate::{Directory, keyspace_of_shard};
-use concur_core::{GroupId, wire_struct};
+use concur_base::{GroupId, wire_struct};
 use std::collections::BTreeSet;
 
 /// What a protected cluster still allows, because an earlier release did.

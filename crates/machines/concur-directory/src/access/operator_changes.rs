@@ -6,7 +6,7 @@ use crate::{
     Operator, OperatorRole, Origin, RootHash,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
-use concur_core::{GroupId, wire_enum};
+use concur_base::{GroupId, wire_enum};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! An operator is either added directly, or *mirrored* from a user with the `root` role in the primary namespace.
 
 use bytes::Bytes;
-use concur_core::internal::fnv1a;
-use concur_core::{GroupId, wire_enum, wire_newtype, wire_struct};
+use concur_base::helpers::fnv1a;
+use concur_base::{GroupId, wire_enum, wire_newtype, wire_struct};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;

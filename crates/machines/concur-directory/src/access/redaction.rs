@@ -1,7 +1,7 @@
 //! Removes from an [`AdminReply`] what its recipient may not see.
 
 use crate::{AdminReply, AuditEntry, AuditEvent, AuditLog, BACKUP_ID_MIN, History, Lifecycle, Origin, UNLISTED_BACKUPS_ID};
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 impl AdminReply {
     /// Removes the credentials. The initial commands of a new namespace may hold a password hash.

@@ -8,7 +8,7 @@
 //! that membership has ended, the replica is an *orphan*, and the node asks for an order to erase it.
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
-use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_struct};
+use concur_base::{Epoch, GroupId, Malformed, Reader, Wire, wire_struct};
 use concur_peers::{Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

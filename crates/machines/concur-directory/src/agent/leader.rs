@@ -9,7 +9,7 @@ use crate::placement::voter_step::Transition;
 use crate::placement::votes::wanted_voters;
 use crate::{Availability, Command, Directory, Lifecycle, Namespace, NodeState, next_change, next_directory_change, plan_step};
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::Change;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::{Command, GroupReport, Seed};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReplicaSet};
+use concur_base::{Epoch, GroupId, ReplicaSet};
 use concur_peers::{Change, Configuration};
 use std::sync::Arc;
 use std::time::Duration;

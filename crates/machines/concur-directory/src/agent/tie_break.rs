@@ -6,7 +6,7 @@
 use crate::agent::LocalNode;
 use crate::agent::operation::{Operation, RunningGroup};
 use crate::{Command, Directory, Namespace, TieBreak};
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 /// The election timeouts without a leader after which the region that `lead` names asks, or else the first by name.
 const PREFERRED_WAIT_ELECTIONS: u32 = 3;

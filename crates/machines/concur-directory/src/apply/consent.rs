@@ -2,7 +2,7 @@
 
 use super::spec::read_level;
 use crate::{DirectoryError, NamespaceSettings, local_reads_wait};
-use concur_core::{Level, Remedy};
+use concur_base::{Level, Remedy};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -58,7 +58,7 @@ pub enum Approval {
 #[error("{0:?} is not a consent; expected residency:NAME=REGION, tolerance:NAME, clients:NAME or open:NAME")]
 pub struct InvalidConsent(String);
 
-concur_core::debug_as_display!(InvalidConsent);
+concur_base::debug_as_display!(InvalidConsent);
 
 impl fmt::Display for Consent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,7 +5,7 @@ use super::path::{GENERAL_ORDER, Stage, placement_action};
 use super::spec::{DesiredGroup, DesiredNamespace, DesiredRoute, Voters};
 use super::{Action, Step, Subject};
 use crate::{NamespaceSettings, NewNamespace, NewRoute, Placement, QuorumChoice};
-use concur_core::Level;
+use concur_base::Level;
 
 impl DesiredNamespace {
     /// The steps that create it.

@@ -9,7 +9,7 @@ use super::spec::{ClusterSpec, DesiredGroup, is_live};
 use super::{Action, ChangePlan, FindStrategy, Layout, Replica, Subject};
 use crate::placement::votes::wanted_voters;
 use crate::{ClusterView, NamespaceView, NodeState, PlannedMove};
-use concur_core::{GroupId, ReplicaId};
+use concur_base::{GroupId, ReplicaId};
 use concur_peers::{Configuration, FIRST_STRATEGIES, GEOGRAPHY_LEVEL, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

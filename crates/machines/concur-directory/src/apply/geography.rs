@@ -9,7 +9,7 @@ use super::path::placement_action;
 use super::spec::{ClusterSpec, DesiredGroup, Voters};
 use super::{Action, Consent, Difference, PlanError, PlannedChange, Replica, Risk, Subject};
 use crate::{ClusterView, NamespaceSettings, NamespaceUpdate, Placement, RegionRule, Survival};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::GEOGRAPHY_LEVEL;
 use std::collections::BTreeSet;
 

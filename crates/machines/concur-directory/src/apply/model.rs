@@ -11,8 +11,8 @@ use crate::{
     Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, FailureDomains, GroupReport, Holder,
     Namespace, NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, RequestInternals, Route, Survival, next_change, plan_step,
 };
-use concur_core::internal::{CollectMap, fnv1a};
-use concur_core::{GroupId, ReplicaId};
+use concur_base::helpers::{CollectMap, fnv1a};
+use concur_base::{GroupId, ReplicaId};
 use concur_peers::{APPLY_LEVEL, Change, Configuration, FEATURE_LEVEL, Member, Role};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -389,7 +389,7 @@ impl Model {
         let mut replaced_voters = view.replaced_voters.iter();
 
         let mut members = Vec::new();
-        for (index, &name) in names.iter().take(concur_core::REPLICAS_MAX).enumerate() {
+        for (index, &name) in names.iter().take(concur_base::REPLICAS_MAX).enumerate() {
             let role = if view.voters.contains(name) {
                 Role::Voter
             } else if observers.contains(name) {

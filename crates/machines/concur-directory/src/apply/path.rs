@@ -9,7 +9,7 @@ use super::model::Model;
 use super::spec::{DesiredGroup, Voters};
 use super::{Action, Subject, Tolerance};
 use crate::{DirectoryError, NamespaceUpdate, Placement, QuorumChoice, Survival};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::Change;
 
 /// A part of a path. It is skipped if it would change nothing.

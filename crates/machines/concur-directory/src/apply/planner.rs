@@ -14,7 +14,7 @@ use super::pending::{describe_disruption, describe_unrestored, describe_wait, ha
 use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters, is_live};
 use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject};
 use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceView, Progress, RouteView, Survival};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::GEOGRAPHY_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@ use crate::{
     STORE_KIND, Survival,
 };
 use bytes::Bytes;
-use concur_core::Level;
+use concur_base::Level;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions, nodes, namespaces and keyspaces that a cluster should have.

@@ -4,7 +4,7 @@ use crate::{
     DirectoryRequest, KeyspaceChange, NamespaceSettings, NamespaceUpdate, NewNamespace, NewRoute, Placement, QuorumChoice, RegionRule,
 };
 use bytes::Bytes;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use std::fmt;
 
 /// The part of a cluster that a change concerns.

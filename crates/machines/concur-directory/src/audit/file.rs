@@ -46,7 +46,7 @@ pub enum AuditFileError {
     Undecodable(String),
 }
 
-concur_core::debug_as_display!(AuditFileError);
+concur_base::debug_as_display!(AuditFileError);
 
 /// An audit file whose chain is intact. [`History::findings`] checks it against its rules.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ pub enum AuditLogError {
     HashNotFound(u64),
 }
 
-concur_core::debug_as_display!(AuditLogError);
+concur_base::debug_as_display!(AuditLogError);
 
 impl VerifiedLog {
     /// Verifies the text of a file. Only a hash that was kept from an export or a receipt shows that it was not cut short or rewritten.

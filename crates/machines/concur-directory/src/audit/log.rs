@@ -2,7 +2,7 @@
 
 use super::{AuditEntry, AuditEvent};
 use bytes::Bytes;
-use concur_core::{GroupId, Malformed, Wire, wire_struct};
+use concur_base::{GroupId, Malformed, Wire, wire_struct};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

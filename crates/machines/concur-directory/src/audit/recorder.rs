@@ -3,8 +3,8 @@
 
 use super::{AuditEntry, AuditEvent, Author, HolderCause, Origin};
 use crate::{Directory, Holder, Namespace, Region, RegionRule};
-use concur_core::internal::CollectMap;
-use concur_core::{Epoch, GroupId};
+use concur_base::helpers::CollectMap;
+use concur_base::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
 /// The audited part of the directory, before a command.

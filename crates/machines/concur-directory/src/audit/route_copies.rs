@@ -2,7 +2,7 @@
 
 use super::History;
 use crate::{BackupRecord, Command, Directory, keyspace_of_shard};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 
 /// The part of a shard's name that the shards of its route share; `None` for any other namespace.

@@ -3,7 +3,7 @@
 use super::route_copies::route_of_shard;
 use super::{CopyState, History, NamespaceHistory};
 use crate::UNLISTED_BACKUPS_ID;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 
 /// How the log knows from which namespace a group has its keys.

@@ -36,7 +36,7 @@ use super::route_copies::route_of_shard;
 use super::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, Revival};
 use crate::keyspace_of_shard;
 use crate::restore::backup_records::{UNLISTED_BACKUPS_ID, format_backup_id};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 

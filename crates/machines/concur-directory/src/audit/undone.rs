@@ -6,7 +6,7 @@ use super::route_copies::route_of_shard;
 use super::{ErasureReceipt, History, NamespaceHistory, Origin, Revival};
 use crate::erasure::undone::{UndoneErasure, UndoneErasures, UnknownErasures};
 use crate::keyspace_of_shard;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 
 /// One namespace's snapshot in a backup.

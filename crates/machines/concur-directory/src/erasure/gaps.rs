@@ -6,7 +6,7 @@ use crate::erasure::undone::{RECEIPT_LEVEL, UndoneErasures};
 use crate::{
     AuditEvent, Author, Command, Directory, Environment, History, RestoreGap, RestoreGapKind, SeedSource, SuccessionStep, keyspace_of_shard,
 };
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 impl Directory {
     /// The erasures that a namespace must repeat, if there are any.

@@ -8,8 +8,8 @@ pub(crate) mod progress;
 
 use crate::audit::{AuditEvent, Author};
 use crate::{ClusterView, Directory, DirectoryError, ErasureBacklog};
-use concur_core::internal::fnv1a;
-use concur_core::{Epoch, GroupId, Wire};
+use concur_base::helpers::fnv1a;
+use concur_base::{Epoch, GroupId, Wire};
 use progress::{ErasureProgress, ErasureRecord, ErasureReport, PurgeOrder, PurgeRecord};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@
 
 use crate::audit::{AuditEvent, Author, HolderCause};
 use crate::{Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, UnscrubbedCopy};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
 /// The maximum number of erasures that wait for nodes.

@@ -3,8 +3,8 @@
 //! Concur does not record which keys were erased, so it cannot repeat an erasure by itself. The application keeps each receipt's id with
 //! its keys, and a receipt stays listed until the application has repeated it.
 
-use concur_core::internal::pluralise;
-use concur_core::wire_struct;
+use concur_base::helpers::pluralise;
+use concur_base::wire_struct;
 use std::collections::BTreeMap;
 use time::OffsetDateTime;
 

@@ -1,7 +1,7 @@
 //! [`Outage`] says why a namespace cannot serve clients. It is derived from the nodes' disks and reachability, and is not replicated.
 
 use crate::{Availability, Directory, Lifecycle, Namespace};
-use concur_core::{GroupId, ReplicaSet, Strategy, wire_struct};
+use concur_base::{GroupId, ReplicaSet, Strategy, wire_struct};
 use concur_peers::Member;
 use std::collections::BTreeMap;
 

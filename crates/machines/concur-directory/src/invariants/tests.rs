@@ -5,7 +5,7 @@ use crate::{
     Command, Directory, ErasureRecord, ErasureReport, Holder, Lifecycle, Namespace, PurgeRecord, RegionRule, RestoreGap, Route,
     UndoneErasures, UnscrubbedCopy,
 };
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 
 const UNKNOWN: GroupId = GroupId(99);
 

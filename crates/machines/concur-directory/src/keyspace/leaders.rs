@@ -4,7 +4,7 @@
 //! hashing, so that a move changes few other shards' leaders. Chains of transfers then even out the counts.
 
 use crate::Directory;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::{Configuration, Member};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,7 +39,7 @@ fn spread_leaders<'a>(shards: &[(GroupId, &'a Configuration)]) -> BTreeMap<Group
     let voters = |shard: usize| shards[shard].1.members.iter().filter(|member| member.role.votes());
     let mut led: BTreeMap<&str, Vec<usize>> = (0..shards.len()).flat_map(voters).map(|voter| (voter.name.as_str(), Vec::new())).collect();
     for (shard, (id, _)) in shards.iter().enumerate() {
-        let rank = |voter: &&Member| concur_core::internal::fnv1a([voter.name.as_bytes(), &id.0.to_le_bytes()].concat());
+        let rank = |voter: &&Member| concur_base::helpers::fnv1a([voter.name.as_bytes(), &id.0.to_le_bytes()].concat());
         voters(shard).max_by_key(rank).into_iter().for_each(|voter| led.entry(&voter.name).or_default().push(shard));
     }
     // A node from which no chain leads to a less busy one is final, provided that no busier node is left.

@@ -11,8 +11,8 @@ use crate::{
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
 };
 use bytes::Bytes;
-use concur_core::internal::fnv1a;
-use concur_core::{GroupId, Remedy, Wire};
+use concur_base::helpers::fnv1a;
+use concur_base::{GroupId, Remedy, Wire};
 use concur_peers::{FIRST_STRATEGIES, TRANSACTION_LEVEL};
 
 type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;

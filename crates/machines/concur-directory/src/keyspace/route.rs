@@ -2,7 +2,7 @@
 
 use crate::spec::{NamespaceSettings, Placement, RegionRule};
 use bytes::Bytes;
-use concur_core::wire_struct;
+use concur_base::wire_struct;
 use concur_peers::FIRST_STRATEGIES;
 
 /// The maximum number of shards of a route.

@@ -22,7 +22,7 @@ impl RouteOrigin {
     /// The origin of a shard's route, if that is no copy. A route that is removed and created again gets another.
     pub fn of_original(shard: &str) -> Option<Self> {
         let name = ShardName::parse(shard)?;
-        let hash = concur_core::internal::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes()));
+        let hash = concur_base::helpers::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes()));
         Some(Self((MARKER << 32) | (hash >> 32)))
     }
 

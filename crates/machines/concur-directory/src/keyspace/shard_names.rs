@@ -1,7 +1,7 @@
 //! Short messages about a keyspace's shards, of which there may be hundreds.
 
 pub use crate::keyspace_of_shard;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use std::collections::BTreeMap;
 
 /// Shortens a list of messages, each with its namespace. Those that differ only in a keyspace's shard become the first and a count.

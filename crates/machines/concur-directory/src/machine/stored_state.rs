@@ -5,7 +5,7 @@
 
 use crate::Directory;
 use bytes::Bytes;
-use concur_core::{Malformed, Wire};
+use concur_base::{Malformed, Wire};
 
 /// A part of the directory that is stored under its own key.
 pub(super) struct Entry {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use crate::test_directory::{APP, full_directory};
     use crate::{Command, OperatorChange};
-    use concur_core::StateMachine;
+    use concur_base::StateMachine;
     use std::collections::BTreeMap;
 
     /// Writes a directory's changes to its stored state, as an engine does.

@@ -2,7 +2,7 @@
 
 use crate::placement::extensions::NamespaceNeeds;
 use crate::{DirectoryError, MissingExtensions};
-use concur_core::{ErrorMessage, GroupId, Malformed, Reader, Wire};
+use concur_base::{ErrorMessage, GroupId, Malformed, Reader, Wire};
 use std::collections::BTreeSet;
 
 /// The nodes that the planner cannot use, and the moves that it does not wait for. The encoding has only the first two fields.

@@ -10,8 +10,8 @@
 //! - The nodes without a label are one region.
 
 use crate::{Directory, Survival};
-use concur_core::internal::pluralise;
-use concur_core::{Phase, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy};
+use concur_base::helpers::pluralise;
+use concur_base::{Phase, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::Configuration;
 use concur_regions::{self as catalog, CloudRegion};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 //! again. Any other follows geography from its start.
 
 use crate::{Author, Command, Directory, DirectoryError, Environment, GroupReport, Namespace, NamespaceSpec, Placement, Survival};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::GEOGRAPHY_LEVEL;
 use std::collections::BTreeSet;
 

@@ -23,7 +23,7 @@ use crate::{
     Availability, Directory, Holder, Lifecycle, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState, Placement, RegionRule,
     Survival,
 };
-use concur_core::{GroupId, wire_struct};
+use concur_base::{GroupId, wire_struct};
 use concur_peers::Role;
 use geography::{Geography, Intent};
 use node_set::NodeSet;
@@ -404,7 +404,7 @@ impl<'a> Planner<'a> {
     fn explain(&self, group: &Group<'_>, reason: Reason) -> String {
         match reason {
             Reason::ReplicaCount => {
-                let voters = concur_core::internal::pluralise(group.voters.len() as usize, "voter");
+                let voters = concur_base::helpers::pluralise(group.voters.len() as usize, "voter");
                 format!("it has {voters}, and should have {}", group.namespace.spec.placement)
             }
             Reason::Survival if group.intent.survive == Survival::Region => "it would not survive the loss of a region".into(),

@@ -5,7 +5,7 @@
 
 use crate::{Command, Directory, DirectoryError, Environment, Namespace, NamespaceUpdate, NodeState, REPLICAS_PER_NAMESPACE_MAX};
 use DirectoryError::{Impossible, Invalid, NotFound, NotReady};
-use concur_core::{Remedy, ReplicaId};
+use concur_base::{Remedy, ReplicaId};
 use concur_peers::{APPLY_LEVEL, Member, Role};
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@
 //! prevents that: it changes the intent id, and the namespace takes no conditional request until it has reported its next epoch.
 
 use crate::{AdminRequest, Command, Directory, DirectoryError, Environment, QuorumChoice, QuorumOrder, keyspace_of_shard};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_peers::{APPLY_LEVEL, Change};
 
 impl Directory {

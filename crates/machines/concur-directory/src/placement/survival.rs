@@ -4,7 +4,7 @@
 
 use crate::DirectoryError::{self, Invalid, NotReady};
 use crate::{Directory, Environment, Namespace, NamespaceSpec, Node, NodeState, Placement, QuorumChoice, RegionRule, Survival};
-use concur_core::{GroupId, Remedy};
+use concur_base::{GroupId, Remedy};
 use concur_peers::{FIRST_STRATEGIES, GEOGRAPHY_LEVEL};
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@
 //! to be left. The choice therefore searches for a whole path.
 
 use crate::{Directory, FailureDomains};
-use concur_core::{QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_base::{QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_peers::{Configuration, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

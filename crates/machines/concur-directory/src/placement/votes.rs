@@ -5,7 +5,7 @@
 
 use crate::placement::voter_step::{Transition, VoterStep};
 use crate::{Directory, NodeState};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_peers::{APPLY_LEVEL, Change, Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

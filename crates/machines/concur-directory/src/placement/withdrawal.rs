@@ -5,7 +5,7 @@
 
 use crate::{Command, Directory, DirectoryError, Environment, Lifecycle, Namespace, NamespaceSpec, NodeState, Placement, Survival};
 use DirectoryError::NotReady;
-use concur_core::{GroupId, Remedy};
+use concur_base::{GroupId, Remedy};
 use concur_peers::Role;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use super::{name_list, pb, rule_from_proto, rule_to_proto};
 use crate::{AuditEntry, AuditEvent, HolderCause, Origin, RegionRule};
-use concur_core::Malformed;
+use concur_base::Malformed;
 use pb::audit_entry::{self, AnyEvent as Event, Cause};
 
 impl From<AuditEntry> for pb::AuditEntry {

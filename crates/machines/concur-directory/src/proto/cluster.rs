@@ -9,8 +9,8 @@ use crate::{
     ClusterView, DirectoryError, ErasureBacklog, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage,
     Placement, PlannedMove, QuorumChoice, RegionView, SuccessionView,
 };
-use concur_core::internal::address;
-use concur_core::{GroupId, Malformed};
+use concur_base::helpers::address;
+use concur_base::{GroupId, Malformed};
 use pb::quorums::Rule;
 
 impl From<ClusterView> for pb::Cluster {

@@ -1,8 +1,8 @@
 //! A namespace's [`Configuration`], as far as operators choose it.
 
 use super::{Reason, pb, url_of};
-use concur_core::internal::address;
-use concur_core::{Epoch, Malformed, Phase, REPLICAS_MAX, ReplicaId, Strategy};
+use concur_base::helpers::address;
+use concur_base::{Epoch, Malformed, Phase, REPLICAS_MAX, ReplicaId, Strategy};
 use concur_peers::{ChangeError, Configuration, Member, Role};
 use pb::quorums::Rule;
 

@@ -3,7 +3,7 @@
 use super::requests::{placement_from_proto, placement_to_proto};
 use super::{pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto};
 use crate::{DirectoryError, KeyspaceView, NewRoute, RouteView};
-use concur_core::Malformed;
+use concur_base::Malformed;
 use concur_peers::FIRST_STRATEGIES;
 
 /// The message that adds a route, without the keyspace; `None` if no message means the same.

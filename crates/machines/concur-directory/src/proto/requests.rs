@@ -6,7 +6,7 @@ use super::{
 };
 use crate::DirectoryError::{self, Invalid};
 use crate::{AdminRequest, NamespaceSpec, NamespaceUpdate, NamespaceView, Placement, QuorumChoice, QuorumOrder, RegionRule, Survival};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_peers::{FIRST_STRATEGIES, GEOGRAPHY_LEVEL};
 use pb::quorums::Rule;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{AdminRequest, AuditEntry, ClusterView, DirectoryRequest, NamespaceUpdate, NewNamespace, Placement, RequestInternals};
-use concur_core::{Epoch, ReplicaId};
+use concur_base::{Epoch, ReplicaId};
 use concur_peers::{Configuration, Role};
 
 fn names(name: &str) -> Vec<String> {

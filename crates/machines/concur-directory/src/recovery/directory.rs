@@ -12,7 +12,7 @@ use crate::{
     AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, GroupReport, HostedRecord, HostingState, Lifecycle, NODES_MAX,
     RegionRule,
 };
-use concur_core::{Epoch, GroupId, wire_struct};
+use concur_base::{Epoch, GroupId, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 
 use super::survey::QuorumState;
 use crate::{ClusterView, DirectoryRequest, NamespaceUpdate, NamespaceView, Placement, RequestInternals};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

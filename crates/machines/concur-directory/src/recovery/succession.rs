@@ -27,7 +27,7 @@ pub use state::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, Succ
 use crate::commands::{FINAL_EPOCH, new_namespace};
 use crate::{AuditEvent, Author, Directory, DirectoryError, GroupReport, Holder, Lifecycle, Namespace};
 use DirectoryError::Conflict;
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

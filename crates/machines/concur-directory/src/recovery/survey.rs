@@ -2,8 +2,8 @@
 
 use crate::health::surviving_pair::EpochVoters;
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeView};
-use concur_core::internal::CollectMap;
-use concur_core::{GroupId, Strategy};
+use concur_base::helpers::CollectMap;
+use concur_base::{GroupId, Strategy};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
 

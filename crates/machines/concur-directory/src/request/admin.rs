@@ -11,7 +11,7 @@ use crate::{
 };
 use DirectoryError::{Impossible, Invalid, NotReady};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer};
 use namespaces::check_kind;
 use std::collections::{BTreeMap, BTreeSet};

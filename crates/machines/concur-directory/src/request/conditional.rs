@@ -1,8 +1,8 @@
 //! [`ConditionalRequest`] is a request that fails if another operator has changed the cluster since its sender looked at it.
 
 use crate::{AdminRequest, Command, ConditionalRequest, Directory, DirectoryError, Environment, KeyspaceChange, NamespaceChange};
-use concur_core::internal::fnv1a;
-use concur_core::{Malformed, Reader, Wire};
+use concur_base::helpers::fnv1a;
+use concur_base::{Malformed, Reader, Wire};
 use concur_peers::APPLY_LEVEL;
 
 impl ConditionalRequest {

@@ -2,7 +2,7 @@
 
 use crate::Availability;
 use bytes::Bytes;
-use concur_core::{GroupId, Strategy};
+use concur_base::{GroupId, Strategy};
 
 /// What a request is validated against, besides the directory.
 #[derive(Debug, Clone)]

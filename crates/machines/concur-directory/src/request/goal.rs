@@ -1,7 +1,7 @@
 //! [`Goal`] says from a listing of the directory how far an operation has come. Servers and clients evaluate it alike.
 
 use crate::{ClusterView, NamespaceState, NamespaceView, NodeState, NodeView};
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 /// The number of namespaces whose reasons a message lists.
 const REASONS_MAX: usize = 4;

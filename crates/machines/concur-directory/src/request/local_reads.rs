@@ -5,7 +5,7 @@
 
 use crate::DirectoryError::{self, Invalid, NotReady};
 use crate::{Directory, Environment, Namespace, NamespaceSettings, keyspace_of_shard};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::{Change, Configuration, LOCAL_READS_LEVEL, LOCAL_READS_MS_MAX};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! [`NamespaceChange`] is a request that may name its namespace's id, so that it cannot affect a later namespace of that name.
 
 use crate::{AdminRequest, DirectoryError, NamespaceUpdate};
-use concur_core::{GroupId, wire_enum};
+use concur_base::{GroupId, wire_enum};
 
 /// A change of an existing namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use crate::placement::planner::{TRANSFERS_PER_NODE_MAX, pause_reason, transfer_nodes};
 use crate::{AdminReply, Holder, Lifecycle, Namespace, Node, NodeState, Placement, PlannedMove, next_change, next_directory_change};
-use concur_core::{GroupId, Strategy};
+use concur_base::{GroupId, Strategy};
 use concur_peers::{Change, ChangeError, Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,7 +110,7 @@ impl<'a> Waits<'a> {
         let count = directory.namespaces_naming(name).count();
         Some(match node.state {
             NodeState::Draining | NodeState::Leaving if count > 0 => {
-                format!("it is still a member of {}", concur_core::internal::pluralise(count, "namespace"))
+                format!("it is still a member of {}", concur_base::helpers::pluralise(count, "namespace"))
             }
             NodeState::Leaving if !directory.awaits_scrub(name) || self.is_unreachable(name) => {
                 self.directory_change.clone().unwrap_or_else(|| "it is leaving the directory".into())

@@ -5,7 +5,7 @@ pub(crate) mod record;
 use crate::DirectoryError::{self, Conflict, Invalid, NotFound, NotReady};
 use crate::erasure::undone::RECEIPT_LEVEL;
 use crate::{AuditEvent, Author, Command, Directory, Environment};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use record::BackupRecord;
 use std::collections::BTreeSet;
 

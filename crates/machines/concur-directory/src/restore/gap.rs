@@ -2,7 +2,7 @@
 
 use crate::erasure::undone::UndoneErasures;
 use crate::spec::Placement;
-use concur_core::{GroupId, wire_enum, wire_struct};
+use concur_base::{GroupId, wire_enum, wire_struct};
 
 pub(crate) const GAP_TEXT_CHARS_MAX: usize = 512;
 

@@ -4,7 +4,7 @@ use crate::DirectoryError::{self, Invalid, NotReady};
 use crate::erasure::undone::RECEIPT_LEVEL;
 use crate::restore::gap::{GAP_TEXT_CHARS_MAX, RestoreGap, RestoreGapChange, RestoreGapKind};
 use crate::{Author, Command, Directory, Environment, NAMESPACES_MAX, Placement, Survival, keyspace_of_shard};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::RESTORE_LEVEL;
 use std::collections::BTreeMap;
 

@@ -11,8 +11,8 @@
 //! the bootstrap.
 
 use crate::REPLICAS_PER_NAMESPACE_MAX;
-use concur_core::internal::fnv1a;
-use concur_core::{Wire, wire_enum, wire_struct};
+use concur_base::helpers::fnv1a;
+use concur_base::{Wire, wire_enum, wire_struct};
 use concur_peers::Newcomer;
 use std::collections::BTreeMap;
 

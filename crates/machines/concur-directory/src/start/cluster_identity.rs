@@ -1,7 +1,7 @@
 //! [`ClusterIdentity`] lets clients and backups tell apart two clusters, even if they have the same names, addresses and ids.
 
 use crate::{DiskId, HistoryRelation, Lineage};
-use concur_core::wire_struct;
+use concur_base::wire_struct;
 use std::collections::BTreeMap;
 
 /// An identity travels in a header.

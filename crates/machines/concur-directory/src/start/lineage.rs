@@ -12,7 +12,7 @@
 //! A forced recovery keeps the founders, and adds a random id. The lineage without that id is its parent. Recoveries of different
 //! namespaces are independent, so one history can include both.
 
-use concur_core::{GroupId, wire_struct};
+use concur_base::{GroupId, wire_struct};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of founding disks that a node learns from its peers.

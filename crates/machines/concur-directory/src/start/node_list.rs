@@ -11,7 +11,7 @@ use crate::{
     NodeState, Placement, RegionRule,
 };
 use DirectoryError::{AlreadyExists, Conflict, Invalid, NotReady};
-use concur_core::{GroupId, Remedy};
+use concur_base::{GroupId, Remedy};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use super::{has_plain_majorities, voters};
 use crate::Directory;
-use concur_core::{Epoch, GroupId, Strategy};
+use concur_base::{Epoch, GroupId, Strategy};
 use concur_peers::{Configuration, Member};
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Repairs and forecasts, which are compared with what the directory and its planner then do.
 
 use crate::model::{Model, names};
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_directory::apply::{
     ChangePlan, ClusterSpec, Consent, Instruction, MoveForecast, PlanError, Rollout, Voters, forecast_moves, plan_changes,
 };

@@ -1,7 +1,7 @@
 //! The audit log, and the orders to scrub.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{ApplyContext, GroupId, StateMachine};
+use concur_base::{ApplyContext, GroupId, StateMachine};
 use concur_directory::{
     AdminReply, AuditChain, AuditFileError, Author, Command, CopyState, Directory, DirectoryRequest, History, NamespaceState,
     NamespaceUpdate, NamespaceView, RegionRule,

@@ -3,7 +3,7 @@
 //! A poll may return anything that a process with the host's name has ever reported, or nothing. That covers delays, partitions and
 //! restarts. A bounded number of faults replaces disks and lists.
 
-use concur_core::internal::fnv1a;
+use concur_base::helpers::fnv1a;
 use concur_directory::{
     Applicant, BootstrapRecord, Census, DiskState, EmptyNode, PollReplies, Presence, StartPolicy, StartStep, StartingNode,
 };

@@ -1,7 +1,7 @@
 //! Requests that fail if another operator has changed the cluster.
 
 use crate::model::{Model, names};
-use concur_core::{ApplyContext, StateMachine, Wire};
+use concur_base::{ApplyContext, StateMachine, Wire};
 use concur_directory::{AdminRequest, Command, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice, RequestInternals};
 use concur_peers::Change;
 

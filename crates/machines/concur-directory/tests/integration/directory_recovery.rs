@@ -1,7 +1,7 @@
 //! Recovery of the directory from a copy that may be old.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{Epoch, StateMachine};
+use concur_base::{Epoch, StateMachine};
 use concur_directory::{
     Author, Command, Directory, DirectoryReport, DirectoryRequest, GroupReport, Holder, RegionRule, plan_directory_recovery,
 };

@@ -6,7 +6,7 @@
 //! `receipt_logs` covers what the model leaves out: keyspaces, other clusters' backups, and restores by earlier releases.
 
 use crate::receipts::tenant_entries;
-use concur_core::{GroupId, Rng, Wire};
+use concur_base::{GroupId, Rng, Wire};
 use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, KnownCopy, Origin, SavedState, format_backup_id};
 use std::collections::BTreeSet;
 

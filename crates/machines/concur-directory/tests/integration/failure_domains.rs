@@ -1,7 +1,7 @@
 //! Tolerance with zones and regions, and the directory's record of stated zones.
 
 use crate::model::{ExecuteChecked, Model};
-use concur_core::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, StateMachine, Wire};
+use concur_base::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, StateMachine, Wire};
 use concur_directory::{Directory, DirectoryRequest, FailureDomains, RegionRule, Survival};
 use std::collections::{BTreeMap, BTreeSet};
 

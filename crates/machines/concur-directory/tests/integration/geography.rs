@@ -5,7 +5,7 @@ mod primary_votes;
 mod random_clusters;
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{GroupId, StateMachine};
+use concur_base::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, GroupReport, KeyspaceChange, NamespaceUpdate, NewRoute, Placement, PlannedMove,
     Survival, plan, plan_step,
@@ -316,7 +316,7 @@ fn primary_namespace_gets_a_voter_at_its_lead_only_if_it_was_founded_with_geogra
         let mut model = Model::with_nodes(&["frankfurt", "ireland", "london", "milan", "stockholm", "paris"]);
         let member = |(id, name): (u8, &String)| {
             let role = if id < 5 { Role::Voter } else { Role::Observer };
-            Member { id: concur_core::ReplicaId(id), name: name.clone(), role, weight: 1, incarnation: 1, ..Member::default() }
+            Member { id: concur_base::ReplicaId(id), name: name.clone(), role, weight: 1, incarnation: 1, ..Member::default() }
         };
         let members: Vec<Member> = (0..).zip(model.directory.nodes.keys()).map(member).collect();
         let configuration = Configuration { level, directory_founders: members.clone(), ..Configuration::initial("raft", members) };

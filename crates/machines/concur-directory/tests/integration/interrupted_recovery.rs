@@ -3,7 +3,7 @@
 use crate::model::{ExecuteChecked, Model, names};
 use crate::recovery::survey;
 use crate::succession::complete;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_directory::recovery::{RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{Command, Directory, DirectoryRequest, NamespaceUpdate, next_change};
 use concur_peers::Change;

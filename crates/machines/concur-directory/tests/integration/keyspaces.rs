@@ -1,7 +1,7 @@
 //! Keyspaces: their routes' life cycle, and the placement of shards and leaders.
 
 use crate::model::{ExecuteChecked, Model};
-use concur_core::{GroupId, StateMachine};
+use concur_base::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, Goal, GroupReport, KeyspaceChange, KeyspaceStep, NamespaceUpdate, NewRoute,
     Placement, Progress, QuorumChoice, RegionRule, RouteOrigin,

@@ -1,7 +1,7 @@
 //! The commands of a namespace's life, and the hosting rules that follow from them.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{Epoch, GroupId, Time, Wire};
+use concur_base::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
     Agent, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
     NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, RequestInternals, RunningGroup, Survival, hosting_action, next_change,

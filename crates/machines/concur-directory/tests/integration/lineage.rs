@@ -1,6 +1,6 @@
 //! The rules that tell histories apart.
 
-use concur_core::{GroupId, Rng};
+use concur_base::{GroupId, Rng};
 use concur_directory::HistoryRelation::{Adoptable, Ancestor, BlankPeer, Descendant, Foreign, Same};
 use concur_directory::{DiskId, ForcedRecovery, Lineage};
 

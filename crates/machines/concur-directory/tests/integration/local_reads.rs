@@ -1,7 +1,7 @@
 //! The setting `local_reads`: its encoding, its way into a namespace's configuration, and the namespaces that cannot have it.
 
 use crate::model::Model;
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::{
     AdminReply, Command, DirectoryError, DirectoryRequest, KeyspaceChange, NamespaceSettings, NamespaceUpdate, NewNamespace, NewRoute,
     RequestInternals, next_change,

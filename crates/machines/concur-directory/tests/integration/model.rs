@@ -1,6 +1,6 @@
 //! `Model` is a directory whose nodes and groups do at once what it says.
 
-use concur_core::{GroupId, Time};
+use concur_base::{GroupId, Time};
 use concur_directory::{
     AdminReply, AdminRequest, Agent, Availability, ClusterView, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest,
     Environment, GroupReport, Holder, HostingState, Job, LocalNode, Namespace, NewNamespace, NewNode, Operation, PlannedMove,

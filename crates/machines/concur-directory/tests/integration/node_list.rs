@@ -1,7 +1,7 @@
 //! Admission and retirement in a cluster that was started with a list of nodes.
 
 use crate::model::{ExecuteChecked, Model};
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_directory::{
     AdminRequest, Boot, Command, Directory, DirectoryRequest, Goal, NodeState, Placement, Progress, RegionRule, Survival,
 };

@@ -1,7 +1,7 @@
 //! Operators: the mirror, their storage, and what replies and audit logs show of them.
 
 use crate::model::{ExecuteChecked, Model};
-use concur_core::{GroupId, StateMachine, Wire};
+use concur_base::{GroupId, StateMachine, Wire};
 use concur_directory::{
     AccessExemptions, AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, GroupReport, History,
     KeyspaceStep, NamespaceSpec, OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,

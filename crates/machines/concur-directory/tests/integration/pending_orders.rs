@@ -1,7 +1,7 @@
 //! Orders that cannot proceed: their reasons, their effect on other orders, and their withdrawal.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{GroupId, StateMachine, Time};
+use concur_base::{GroupId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, Directory, DirectoryError, DirectoryRequest, Goal, HostingState, LocalNode, NamespaceUpdate, NewNamespace, NewNode,
     NodeState, Placement, Progress, RegionRule, RequestInternals, Survival,

@@ -1,7 +1,7 @@
 //! The voters of the namespace that is on every node.
 
 use crate::model::{ExecuteChecked, Model, names, with_disk};
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_directory::{Command, Directory, DirectoryError, DirectoryRequest, NamespaceState, NamespaceUpdate, QuorumChoice};
 use concur_peers::Change;
 

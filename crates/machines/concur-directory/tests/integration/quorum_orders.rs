@@ -1,7 +1,7 @@
 //! Orders of quorums, which keep one operator from changing a namespace's voters while another changes its quorums.
 
 use crate::model::{Model, names};
-use concur_core::{ApplyContext, GroupId, StateMachine};
+use concur_base::{ApplyContext, GroupId, StateMachine};
 use concur_directory::{Command, Directory, DirectoryError, DirectoryRequest, NamespaceUpdate, QuorumChoice, RequestInternals};
 use concur_peers::Change;
 

@@ -1,7 +1,7 @@
 //! What written audit logs say about receipts, after restores and copies that a directory's model cannot make.
 
 use crate::receipts::tenant_entries;
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState, UNLISTED_BACKUPS_ID};
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use crate::model::{ExecuteChecked, Model, names};
 use crate::succession::complete;
-use concur_core::{GroupId, StateMachine};
+use concur_base::{GroupId, StateMachine};
 use concur_directory::{
     AdminReply, AuditEntry, AuditEvent, BACKUP_ID_MIN, BackupRecord, Command, CopyKind, CopyPosition, Directory, DirectoryError,
     DirectoryRequest, History, Origin, RequestInternals, SavedState,

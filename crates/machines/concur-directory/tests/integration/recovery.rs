@@ -1,7 +1,7 @@
 //! The plans for lost nodes, and their refusal in partitions and elections.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::recovery::{NamespaceAction, NodeReport, QuorumState, RecoverySurvey, ReplicaReport, plan_recovery};
 use concur_directory::{AdminRequest, DIRECTORY_NAME, Placement, RegionRule, RestoreRequest, Survival};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 mod quorum_search;
 
-use concur_core::{QuorumSystem, ReplicaSet};
+use concur_base::{QuorumSystem, ReplicaSet};
 use concur_directory::{Census, DiskState, EmptyNode, Founders, MemberReport, Presence, StartIntent, StartPolicy, StartStep, StartingNode};
 use concur_peers::Configuration;
 use std::collections::HashSet;

@@ -1,7 +1,7 @@
 //! The recovery of a namespace: the choice of a copy, former copies, and erasures.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{Epoch, GroupId, ReplicaId, StateMachine, Time};
+use concur_base::{Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, CopyPosition, Directory, DirectoryRequest, History, Holder, HostingState, Job, JobId, LocalNode, Operation, RegionRule,
     RequestInternals, Seed, SuccessionStep,

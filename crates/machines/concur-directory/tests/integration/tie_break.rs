@@ -1,7 +1,7 @@
 //! Tie-breaks: when an agent asks, what the directory grants, and when a namespace is protected.
 
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Time, Wire};
+use concur_base::{Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Time, Wire};
 use concur_directory::{
     Agent, Author, Command, DIRECTORY_NAME, Directory, DirectoryReport, DirectoryRequest, HostingState, Job, JobId, LocalNode,
     NamespaceSpec, NamespaceState, Operation, Pass, Placement, ProtectionGap, QuorumChoice, RunningGroup, Survival, TieBreak, TieReport,

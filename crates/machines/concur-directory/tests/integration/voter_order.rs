@@ -1,7 +1,7 @@
 //! The order in which a move changes the voters.
 
 use crate::model::{Model, names, with_disk};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{DirectoryRequest, NamespaceUpdate, Placement, RegionRule, Survival, next_change};
 use concur_peers::{Change, Role};
 use std::collections::BTreeSet;

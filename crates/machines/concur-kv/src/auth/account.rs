@@ -6,8 +6,8 @@
 use super::Account;
 use crate::command::{Command, FORMAT_AUTH, Query};
 use bytes::Bytes;
-use concur_core::Wire;
-use concur_core::wire::encode_to_bytes;
+use concur_base::Wire;
+use concur_base::wire::encode_to_bytes;
 
 /// The tag of a command with an account.
 pub(crate) const COMMAND_ACCOUNT_TAG: u8 = 15;

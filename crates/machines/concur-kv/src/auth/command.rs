@@ -1,7 +1,7 @@
 //! Accounts, permissions and auth commands, with their encodings.
 
 use bytes::Bytes;
-use concur_core::{wire_enum, wire_newtype, wire_struct};
+use concur_base::{wire_enum, wire_newtype, wire_struct};
 use std::fmt;
 
 /// The auth revision: a counter that each change of users or roles increments.

@@ -32,7 +32,7 @@ pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
 
 use crate::KvError;
 use bytes::Bytes;
-use concur_core::wire_struct;
+use concur_base::wire_struct;
 use grants::IndexedRole;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::OnceLock;

@@ -12,7 +12,7 @@ use super::grants::IndexedRole;
 use super::{Auth, AuthRevision, Role, User};
 use crate::record::COUNTER_MAX;
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, Wire, wire_struct};
+use concur_base::{Change, Corrupt, Wire, wire_struct};
 use std::collections::BTreeSet;
 
 /// The first byte of every auth key.

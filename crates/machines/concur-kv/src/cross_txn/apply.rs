@@ -14,7 +14,7 @@ use crate::lease::LEASE_BYTES;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, Put, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
 use bytes::Bytes;
-use concur_core::{ApplyStep, KeyLocks, ReplyNeeds, Span, Wire};
+use concur_base::{ApplyStep, KeyLocks, ReplyNeeds, Span, Wire};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Kv {

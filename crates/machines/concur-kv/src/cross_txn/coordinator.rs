@@ -10,7 +10,7 @@ use super::command::{Age, CrossCommand, TxnId, Vote};
 use super::part::{Guard, check_part_size};
 use super::reply::{CrossError, CrossReply, STORES_MAX};
 use crate::{KvError, RangeAnswer, Revision, Txn};
-use concur_core::Rng;
+use concur_base::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

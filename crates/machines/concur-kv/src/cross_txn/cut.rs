@@ -49,7 +49,7 @@ pub enum CutError {
     Refused(usize, CrossError),
 }
 
-concur_core::debug_as_display!(CutError);
+concur_base::debug_as_display!(CutError);
 
 #[derive(Debug)]
 enum Phase {

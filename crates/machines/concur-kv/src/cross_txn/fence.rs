@@ -5,7 +5,7 @@
 //!
 //! Before the target accepts its first write, the source is marked as moved. It then refuses to read its current keys, at any level.
 
-use concur_core::{Malformed, Reader, Wire, wire_enum, wire_struct};
+use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
 use std::fmt;
 
 const KEYSPACE_NAME_BYTES_MAX: usize = 48;

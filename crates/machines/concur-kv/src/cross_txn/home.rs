@@ -10,7 +10,7 @@ use super::reply::{CrossError, CrossReply, Decision, STORES_MAX};
 use super::state::{Committer, user_id};
 use crate::hash::hash;
 use crate::{Account, Kv, KvError, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
-use concur_core::{KeyLocks, Wire};
+use concur_base::{KeyLocks, Wire};
 use std::collections::BTreeSet;
 
 impl Kv {

@@ -1,7 +1,7 @@
 //! `LockIndex` finds conflicts with prepared parts, which hold shared locks on their reads and exclusive locks on their writes.
 
 use bytes::Bytes;
-use concur_core::{Footprint, Span};
+use concur_base::{Footprint, Span};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 

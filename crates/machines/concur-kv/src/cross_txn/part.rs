@@ -3,7 +3,7 @@
 use super::command::{PartState, StoreId, Vote};
 use super::reply::CrossError;
 use crate::{Compare, KvError, LEASE_TTL_MAX_S, LeaseId, Op, Revision, TXN_OPS_MAX, Target, Txn, check_txn};
-use concur_core::{Malformed, Reader, Wire};
+use concur_base::{Malformed, Reader, Wire};
 use std::collections::BTreeMap;
 
 /// The size of a [large part](is_large_part).

@@ -11,7 +11,7 @@ use super::command::{Age, PartState};
 use super::locks::LockIndex;
 use super::state::{CrossState, user_id};
 use crate::{Account, Kv, KvError, Txn};
-use concur_core::Footprint;
+use concur_base::Footprint;
 use std::collections::BTreeSet;
 
 /// A reader's claimed age counts up to this much.

@@ -5,7 +5,7 @@ use super::fence::{CopyTarget, Fence};
 use crate::keyspace::ShardAssignment;
 use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
 use bytes::Bytes;
-use concur_core::{Wire, wire_enum, wire_struct};
+use concur_base::{Wire, wire_enum, wire_struct};
 
 /// The most stores in one transaction.
 pub const STORES_MAX: usize = 256;
@@ -150,7 +150,7 @@ pub enum CrossError {
     InvalidTtl,
 }
 
-concur_core::debug_as_display!(CrossError);
+concur_base::debug_as_display!(CrossError);
 
 impl CrossError {
     /// Decodes the reply to a plain command; `None` unless it is such an error.

@@ -9,7 +9,7 @@ use super::part::PreparedPart;
 use super::reply::CrossReply;
 use super::state::user_id;
 use crate::Kv;
-use concur_core::{GroupId, Time};
+use concur_base::{GroupId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use super::part::{Guard, PreparedPart};
 use super::reply::{CrossError, CrossReply};
 use crate::{Kv, Ordering, RESPONSE_BYTES_MAX, Txn};
 use bytes::Bytes;
-use concur_core::{Footprint, KeyLocks};
+use concur_base::{Footprint, KeyLocks};
 use std::collections::BTreeMap;
 
 /// Larger reads would prolong the locks on a slow link, so the client makes them afterwards, from the history.

@@ -14,7 +14,7 @@ use crate::hash::hash;
 use crate::keyspace::ShardAssignment;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
+use concur_base::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
 
 const FENCE: u8 = b'f';
 const SNAPSHOT_LOCKS: u8 = b'l';

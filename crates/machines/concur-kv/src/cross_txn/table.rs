@@ -3,7 +3,7 @@
 use crate::hash::hash;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use bytes::Bytes;
-use concur_core::{Change, Malformed, Wire};
+use concur_base::{Change, Malformed, Wire};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 

@@ -8,7 +8,7 @@ use super::part::Guard;
 use crate::footprint::key_span;
 use crate::{Compare, DeleteRange, KeyValue, LeaseId, Op, Ordering, Put, RangeAnswer, RangeQuery, Relation, Revision, Target, Txn};
 use bytes::Bytes;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use std::collections::BTreeMap;
 
 /// The reads and the buffered writes of one run of a function in one store.

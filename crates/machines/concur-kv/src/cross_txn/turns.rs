@@ -9,7 +9,7 @@ use super::locks::span_count;
 use super::reply::{CrossError, CrossReply};
 use crate::cost::KEY_NS;
 use crate::{Account, Compare, Kv, Relation, Revision, Target, Txn};
-use concur_core::{Footprint, KeyLocks};
+use concur_base::{Footprint, KeyLocks};
 use std::time::Duration;
 
 /// The longest wait of one `AwaitTurn`. The client must then renew its reservations.

@@ -84,7 +84,7 @@ impl PartialOrd for Fence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
 
     #[test]
     fn fences_are_ordered_like_their_bytes() {

@@ -6,8 +6,8 @@ use super::map::shard_index;
 use crate::auth::AuthCommand;
 use crate::command::{Command, Op, Query, Txn};
 use bytes::Bytes;
-use concur_core::internal::prefix_end;
-use concur_core::wire_struct;
+use concur_base::helpers::prefix_end;
+use concur_base::wire_struct;
 
 /// A shard's place in its route. The shard stores it, so a snapshot is enough to restore the route.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct ShardAssignment {
 #[error("the key is outside this shard; send the request through its keyspace")]
 pub struct ForeignKey;
 
-concur_core::debug_as_display!(ForeignKey);
+concur_base::debug_as_display!(ForeignKey);
 
 impl ShardAssignment {
     /// Checks a client's command.

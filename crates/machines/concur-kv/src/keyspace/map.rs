@@ -1,7 +1,7 @@
 //! `KeyspaceMap` finds the shards of a key or a range.
 
 use bytes::Bytes;
-use concur_core::internal::prefix_end;
+use concur_base::helpers::prefix_end;
 use std::collections::BTreeSet;
 
 /// As in etcd, the lowest key also ends an unbounded range.
@@ -49,7 +49,7 @@ pub enum RoutingError {
     InvalidCursor,
 }
 
-concur_core::debug_as_display!(RoutingError);
+concur_base::debug_as_display!(RoutingError);
 
 /// The bytes between a key's first `{` and the next `}`, unless they are empty. A route's keys with one tag share a shard.
 pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {

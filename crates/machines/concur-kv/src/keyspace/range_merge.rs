@@ -3,7 +3,7 @@
 use super::map::{KeyspaceMap, RoutingError, ShardRange};
 use super::watch_cursor::WatchCursor;
 use crate::{KeyValue, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::map::RoutingError;
 use crate::Revision;
-use concur_core::Epoch;
+use concur_base::Epoch;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

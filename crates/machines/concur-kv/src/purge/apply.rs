@@ -5,7 +5,7 @@ use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::kv::Obstacle;
 use crate::{Account, Command, Kv, KvError, LeaseId, Op, Ordering, Revision};
 use bytes::Bytes;
-use concur_core::{ApplyStep, Wire};
+use concur_base::{ApplyStep, Wire};
 
 impl Kv {
     /// The erasures with a deadline that the store still tracks.

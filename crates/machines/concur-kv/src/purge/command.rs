@@ -4,7 +4,7 @@ use super::QueuedErasure;
 use crate::command::FORMAT;
 use crate::{Account, KvError, Revision};
 use bytes::Bytes;
-use concur_core::{Wire, wire_enum, wire_struct};
+use concur_base::{Wire, wire_enum, wire_struct};
 
 /// The feature level from which an [`ErasureCommand`] may be proposed.
 pub const PURGE_LEVEL: u32 = 7;

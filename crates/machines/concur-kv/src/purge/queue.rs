@@ -4,7 +4,7 @@ use super::ErasureRequest;
 use crate::Revision;
 use crate::hash::hash;
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, Wire, wire_struct};
+use concur_base::{Change, Corrupt, Wire, wire_struct};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state key of the queue's counters. Followed by a number, it is the key of an erasure.

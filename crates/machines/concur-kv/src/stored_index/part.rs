@@ -14,7 +14,7 @@ use crate::hash::hash;
 use crate::index::Version;
 use crate::{LeaseId, Revision};
 use bytes::Bytes;
-use concur_core::wire::{Malformed, common_prefix_len, put_varint, take_varint};
+use concur_base::wire::{Malformed, common_prefix_len, put_varint, take_varint};
 
 const FORMAT: u8 = 1;
 /// A part is full at this size. Unless keys are long, it then stays just below 60 KiB, which suits the engine.
@@ -194,7 +194,7 @@ impl<'a> Part<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
 
     fn random_version(rng: &mut Rng) -> Version {
         let (revision, lease) = (Revision(1 + (rng.next_u64() >> rng.between(2, 63)) as i64), LeaseId(rng.next_u64() as i64));

@@ -15,7 +15,7 @@ use crate::state_key::{RECORD_PREFIX, parse_version_id, state_key};
 use crate::store::OUTLINE_RECORD_BYTES_MIN;
 use crate::store_builder::StoreBuilder;
 use crate::{Config, Kv, Ordering, Revision};
-use concur_core::{Corrupt, Malformed, StoredState};
+use concur_base::{Corrupt, Malformed, StoredState};
 use std::sync::Arc;
 
 /// A longer tail is rejected if it is most of the store, because sorting it would take more memory than the index itself.

@@ -4,7 +4,7 @@
 
 use crate::index::Version;
 use crate::store::KeyVersion;
-use concur_core::wire::common_prefix_len;
+use concur_base::wire::common_prefix_len;
 use std::ops::Range;
 
 /// How many key bytes one pass of the sort compares.

@@ -84,7 +84,7 @@ fn locate((revision, sub_revision): (Revision, u64)) -> (usize, (u64, u64), u64)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
     use std::collections::BTreeSet;
 
     #[test]

@@ -6,7 +6,7 @@
 use super::part::{PartEncoder, PartId, ScanPosition};
 use crate::store::Store;
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, StoredState};
+use concur_base::{Change, Corrupt, StoredState};
 use std::collections::VecDeque;
 
 /// The maximum number of parts per call, which takes about 5 ms, and the minimum during the first round.

@@ -1,7 +1,7 @@
 //! Tests of user and role management, and of permission checks.
 
 use bytes::Bytes;
-use concur_core::{Change, StateMachine, Wire};
+use concur_base::{Change, StateMachine, Wire};
 use concur_kv::KvError::*;
 use concur_kv::*;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Generates the traces of the coordinator that the clients for Python and Go replay.
 
 use crate::support::{put, range, txn_of};
-use concur_core::{Epoch, GroupId, Rng};
+use concur_base::{Epoch, GroupId, Rng};
 use concur_kv::cross_txn::*;
 use concur_kv::{Op, RangeAnswer, Revision, Txn};
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ mod readers;
 
 use crate::support::{TestStore, compare, delete, put, range, txn_of};
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Epoch, Footprint, GroupId, ReplyNeeds, StateMachine, Time, Wire};
+use concur_base::{ApplyContext, ApplyStep, Epoch, Footprint, GroupId, ReplyNeeds, StateMachine, Time, Wire};
 use concur_kv::cross_txn::CrossCommand::*;
 use concur_kv::cross_txn::*;
 use concur_kv::{

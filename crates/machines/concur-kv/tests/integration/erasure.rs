@@ -3,7 +3,7 @@
 use crate::support::engine::TestEngine;
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, Wire};
+use concur_base::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, Wire};
 use concur_kv::*;
 
 fn erase_secrets() -> Command {

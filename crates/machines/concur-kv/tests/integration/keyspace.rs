@@ -2,7 +2,7 @@
 
 use crate::support::{TestStore, delete};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::keyspace::{ForeignKey, KeyspaceMap, Route, ShardAssignment, WatchCursor, shard_index};
 use concur_kv::{
     Access, Account, Answer, AuthCommand, Command, Compare, DeleteRange, Op, Permission, Put, Query, RangeQuery, Relation, Revision,

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, Wire};
+use concur_base::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, Wire};
 use concur_kv::*;
 
 const CONTEXT: ApplyContext = ApplyContext { time_ms: 1 };

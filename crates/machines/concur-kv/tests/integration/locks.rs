@@ -1,7 +1,7 @@
 //! The rules of locks, on a store without replication.
 
 use bytes::Bytes;
-use concur_core::{Corrupt, Epoch, EpochContext, GroupId, StateMachine};
+use concur_base::{Corrupt, Epoch, EpochContext, GroupId, StateMachine};
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Command, Config, Kv, KvError, LeaseId, OFFLINE_REVISION_GAP, Op, Put, RangeQuery, Reply, Revision, Txn, TxnReply};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::*;
 use std::collections::BTreeMap;
 

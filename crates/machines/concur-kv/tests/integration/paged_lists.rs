@@ -1,7 +1,7 @@
 //! Tests that the pages of a list have exact counts, and do not recount the remaining keys.
 
 use crate::support::*;
-use concur_core::{Rng, StateMachine, Wire};
+use concur_base::{Rng, StateMachine, Wire};
 use concur_kv::*;
 
 const KEY_COUNT: u64 = 4000;

@@ -1,7 +1,7 @@
 //! Tests of per-key ordering, in which writes to different keys commute.
 
 use crate::support::*;
-use concur_core::{Footprint, StateMachine, Wire};
+use concur_base::{Footprint, StateMachine, Wire};
 use concur_kv::*;
 
 fn footprint_of(store: &TestStore, command: &Command) -> Footprint {

@@ -4,7 +4,7 @@ use crate::erasure::has_secret;
 use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, StoredState, Wire};
+use concur_base::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, StoredState, Wire};
 use concur_kv::purge::{ErasureCommand, ErasureMatch, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use concur_kv::*;
 use std::sync::Arc;

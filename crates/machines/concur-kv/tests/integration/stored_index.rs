@@ -3,7 +3,7 @@
 use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{Change, Rng, StateMachine};
+use concur_base::{Change, Rng, StateMachine};
 use concur_kv::*;
 use std::collections::VecDeque;
 use std::sync::Arc;

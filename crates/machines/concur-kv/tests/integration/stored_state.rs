@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, StateMachine, Wire};
+use concur_base::{ApplyContext, StateMachine, Wire};
 use concur_kv::*;
 use std::collections::BTreeMap;
 
@@ -183,7 +183,7 @@ fn malformed_requests_are_rejected_and_change_nothing() {
         assert_eq!(Reply::from_bytes(&reply), Ok(Reply::Refused(KvError::Malformed)), "{invalid_input:?}");
         let answer = store.0.query(invalid_input);
         assert_eq!(Reply::from_bytes(&answer), Ok(Reply::Read(Answer::Refused(KvError::Malformed))), "{invalid_input:?}");
-        assert_eq!(StateMachine::footprint(&store.0, invalid_input), concur_core::Footprint::Everything);
+        assert_eq!(StateMachine::footprint(&store.0, invalid_input), concur_base::Footprint::Everything);
     }
     assert_eq!(store.0.digest(), digest);
     let reply = store.0.apply(&Command::Put(put("a", "2")).to_bytes(), &ApplyContext { time_ms: 5 });

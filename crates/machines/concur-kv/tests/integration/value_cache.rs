@@ -2,7 +2,7 @@
 
 use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
-use concur_core::{Change, StateLost, StateMachine};
+use concur_base::{Change, StateLost, StateMachine};
 use concur_kv::*;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,7 +1,7 @@
 //! Sessions, containers and TTL nodes.
 
 use crate::harness::*;
-use concur_core::DEADLINE_TOLERANCE_MS;
+use concur_base::DEADLINE_TOLERANCE_MS;
 use concur_tree::TreeError::*;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Short forms of commands, which are applied through their encoding.
 
 pub(crate) use bytes::Bytes;
-pub(crate) use concur_core::{ApplyContext, StateMachine, Wire};
+pub(crate) use concur_base::{ApplyContext, StateMachine, Wire};
 pub(crate) use concur_tree::*;
 
 /// The start of 2026.

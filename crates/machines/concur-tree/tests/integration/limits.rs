@@ -1,7 +1,7 @@
 //! Small requests that name much work.
 
 use crate::harness::*;
-use concur_core::{ApplyStep, ReplyNeeds};
+use concur_base::{ApplyStep, ReplyNeeds};
 
 fn long_identities() -> Vec<Identity> {
     (0..30).map(|user| Identity::digest(&format!("{user:04000}:secret"))).collect()

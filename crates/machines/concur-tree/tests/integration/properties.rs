@@ -1,7 +1,7 @@
 //! Seeded random commands, against properties that must hold after each.
 
 use crate::harness::*;
-use concur_core::Rng;
+use concur_base::Rng;
 use std::collections::BTreeMap;
 
 const PATHS: [&str; 14] = [

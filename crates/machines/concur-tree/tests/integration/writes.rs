@@ -1,7 +1,7 @@
 //! Writes, reads and quotas. The expected values are ZooKeeper's.
 
 use crate::harness::*;
-use concur_core::{ApplyStep, ReplyNeeds};
+use concur_base::{ApplyStep, ReplyNeeds};
 use concur_tree::TreeError::*;
 
 #[test]

@@ -7,7 +7,7 @@ use crate::machine::{Context, Machine};
 use crate::map::Environment;
 use crate::stored_entries::StoredEntries;
 use bytes::Bytes;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
 

@@ -1,6 +1,6 @@
 use super::{announce, apply};
 use crate::*;
-use concur_core::{ApplyContext, Epoch, EpochContext, GroupId, StateMachine};
+use concur_base::{ApplyContext, Epoch, EpochContext, GroupId, StateMachine};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A machine that derives its state opens the data of a hand-written one.
 
 use crate::*;
-use concur_core::{Corrupt, StateMachine};
+use concur_base::{Corrupt, StateMachine};
 use std::marker::PhantomData;
 use std::time::Duration;
 

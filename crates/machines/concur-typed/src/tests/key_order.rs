@@ -1,5 +1,5 @@
 use crate::{Context, Machine, Map, Maps, Typed};
-use concur_core::{Epoch, EpochContext, GroupId, StateMachine};
+use concur_base::{Epoch, EpochContext, GroupId, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

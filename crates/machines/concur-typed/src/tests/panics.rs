@@ -1,6 +1,6 @@
 use super::apply;
 use crate::*;
-use concur_core::{Epoch, EpochContext, Footprint, GroupId, StateMachine};
+use concur_base::{Epoch, EpochContext, Footprint, GroupId, StateMachine};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::cmp::Ordering;

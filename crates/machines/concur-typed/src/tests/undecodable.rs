@@ -4,7 +4,7 @@ use super::apply;
 use crate::requests::DECODED_PREFIX;
 use crate::*;
 use bytes::Bytes;
-use concur_core::{Epoch, EpochContext, GroupId, StateMachine};
+use concur_base::{Epoch, EpochContext, GroupId, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

@@ -8,7 +8,7 @@ use super::statistics::Traffic;
 use crate::codec::{ConnectRequest, ReplyHeader, Response, code};
 use crate::{CloseReason, ConnectionId, Effect, Peer, ProposalId, ServerConfig};
 use bytes::Bytes;
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{Generation, Reply, SessionId, Zxid};
 use std::time::Duration;
 

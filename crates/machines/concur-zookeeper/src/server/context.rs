@@ -4,8 +4,8 @@ use super::pending_logins::PendingLogins;
 use super::statistics::Counters;
 use super::watches::Watches;
 use crate::{ConnectionId, Effect, MemberInfo, ProposalId, ServerConfig};
-use concur_core::Time;
-use concur_core::wire::Wire;
+use concur_base::Time;
+use concur_base::wire::Wire;
 use concur_tree::{Command, Generation, JournalPosition, SessionId, Tree, Zxid};
 use std::collections::{BTreeMap, BTreeSet};
 

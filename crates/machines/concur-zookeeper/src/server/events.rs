@@ -8,7 +8,7 @@ use super::connection::Connection;
 use super::watches::parent;
 use crate::codec::{EventKind, WatchEvent};
 use crate::{CloseReason, Effect};
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{Acl, JournalEntry, JournalEvent, Permissions, Tree, Zxid};
 
 /// The cost of one call's events beyond which further watchers are disconnected. It is the product of changes and watchers, so neither

@@ -7,7 +7,7 @@ use super::statistics::Traffic;
 use super::{ServedRequest, Server, ServerStatistics};
 use crate::codec::opcode;
 use crate::{ConnectionId, Health, Role, ServerSpec};
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

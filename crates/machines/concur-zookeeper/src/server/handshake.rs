@@ -9,7 +9,7 @@ use super::context::Context;
 use crate::codec::{ConnectRequest, ConnectResponse};
 use crate::{CloseReason, ServerConfig};
 use bytes::Bytes;
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{Command, Operation, Outcome, Reply, SessionId, Tree, TreeError};
 use sha2::{Digest, Sha256};
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! Only requests cause renewals. A busy connection is renewed after a sixth of the timeout, which leaves another sixth for the commit
 //! before its gate closes. An idle one is renewed once for each ping.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 pub(super) const NEVER: Time = Time(u64::MAX);

@@ -36,8 +36,8 @@ pub use statistics::{RequestDetails, RequestRoute, ServedRequest, ServerStatisti
 
 use crate::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, ReconfigError, ServerConfig};
 use bytes::Bytes;
-use concur_core::Time;
-use concur_core::wire::Wire;
+use concur_base::Time;
+use concur_base::wire::Wire;
 use concur_tree::{Reply, Tree};
 use connection::Connection;
 use context::{Context, Proposal, Shared};

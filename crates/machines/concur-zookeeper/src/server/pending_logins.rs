@@ -3,7 +3,7 @@
 //! The handshake precedes the login, so a revoked user could otherwise keep its ephemeral nodes for ever. A member that has reached the
 //! limit only stops resuming the session. That then expires as usual, so its client never outlasts its locks.
 
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{SessionId, Tree};
 use std::collections::BTreeMap;
 use std::time::Duration;

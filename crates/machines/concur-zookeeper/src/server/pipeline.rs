@@ -16,7 +16,7 @@ use super::translation::{self, Action, ResponseContext};
 use crate::codec::{ReplyHeader, Request, Response, code, opcode};
 use crate::{CloseReason, Effect, ProposalId};
 use bytes::Bytes;
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{Command, Operation, Outcome, Reply, TreeError};
 use std::collections::VecDeque;
 

@@ -5,7 +5,7 @@ use super::connection::Connection;
 use super::context::{Context, Proposal, Renewals};
 use super::liveness::NEVER;
 use crate::{CloseReason, ConnectionId, Effect, ServerConfig};
-use concur_core::Time;
+use concur_base::Time;
 use concur_tree::{Command, Outcome, Tree};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The counters behind the four-letter words, and the requests for the node's meter.
 
-use concur_core::Time;
-use concur_core::internal::fnv1a;
+use concur_base::Time;
+use concur_base::helpers::fnv1a;
 use concur_tree::{Identity, Operation, Outcome, Read, SessionId};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 use bytes::{Bytes, BytesMut};
-use concur_core::Time;
+use concur_base::Time;
 use concur_zookeeper::codec::{ConnectRequest, FrameError, Framer, Input, MultiResult, Request, Response, create_mode, opcode};
 use concur_zookeeper::{CloseReason, FOUR_LETTER_WORDS, Health, Role, ServerConfig};
 

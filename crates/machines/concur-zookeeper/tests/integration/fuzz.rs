@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 use bytes::Bytes;
-use concur_core::{Rng, StateMachine};
+use concur_base::{Rng, StateMachine};
 use concur_tree::Acl;
 use concur_zookeeper::codec::{ConnectRequest, ConnectResponse, EventKind, ReconfigRequest, Request, Response, SetWatches, WatchEvent};
 use concur_zookeeper::{SaslUsers, ServerConfig};

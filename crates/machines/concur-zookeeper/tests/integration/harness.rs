@@ -1,8 +1,8 @@
 //! `Member` drives one server and its tree by hand. A test decides when proposed commands are applied and when time passes.
 
 use bytes::Bytes;
-use concur_core::wire::Wire;
-use concur_core::{StateMachine, Time};
+use concur_base::wire::Wire;
+use concur_base::{StateMachine, Time};
 use concur_tree::{Acl, Command, Identity, NodeKind, Operation, Tree, Write};
 use concur_zookeeper::codec::{
     ConnectRequest, ConnectResponse, Create, EventKind, ReplyHeader, Request, Response, WatchEvent, opcode, xid,

@@ -1,7 +1,7 @@
 //! The guarantees that a replicated log does not give a ZooKeeper client by itself.
 
 use crate::harness::*;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_tree::{Acl, Command, Operation, SessionId, Settings, Tree};
 use concur_zookeeper::codec::{ConnectRequest, Request, SetWatches, create_mode, watch_mode};
 use concur_zookeeper::{CloseReason, ConnectionId, Server, ServerConfig};

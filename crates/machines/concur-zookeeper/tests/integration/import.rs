@@ -1,7 +1,7 @@
 //! Imports of files that ZooKeeper 3.9.5 wrote under pipelined writes; see `../fixtures/README.md`.
 
 use bytes::Bytes;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_tree::{CONFIG_PATH, Identity, ImportedNode, NodeKind, Outcome, Read, SessionId, Tree, TreeBuilder, Zxid};
 use concur_zookeeper::import::{DigestCheck, Import, ImportError, ImportedTree};
 use std::path::PathBuf;

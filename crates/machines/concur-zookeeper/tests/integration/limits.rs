@@ -1,7 +1,7 @@
 //! Small requests that name much work or memory.
 
 use crate::harness::*;
-use concur_core::{ApplyContext, ReplyNeeds, StateMachine, Wire};
+use concur_base::{ApplyContext, ReplyNeeds, StateMachine, Wire};
 use concur_tree::{Acl, Command, Identity, Operation, Permissions, TreeError};
 use concur_zookeeper::codec::{Create, MultiResult, Request, Response};
 use concur_zookeeper::{CloseReason, ConnectionId, Server, ServerConfig};

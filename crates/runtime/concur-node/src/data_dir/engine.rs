@@ -5,7 +5,7 @@
 //! does not count as caught up. The driver blocks if 256 MiB of changes accumulate.
 
 use crate::error::{NodeError, io};
-use concur_core::StateLost;
+use concur_base::StateLost;
 use concur_store::dir::DataDir;
 use concur_store::engine::{EngineError, RedbEngine};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

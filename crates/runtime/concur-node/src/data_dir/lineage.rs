@@ -20,7 +20,7 @@ use crate::random::random_id;
 pub(crate) use crate::records::contents::LineageRecord;
 use crate::records::files::LINEAGE;
 use bytes::Bytes;
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 use concur_peers::Configuration;
 use concur_store::dir::{DataDir, Identity, Owner};

@@ -6,7 +6,7 @@ use crate::config::{GroupOptions, NodeConfig};
 use crate::error::{NodeError, PERMISSION_ADVICE, io};
 use crate::records::contents::FirstStart;
 use crate::records::files::{ENROLMENT_FILE, GROUPS, JOINED};
-use concur_core::{ErrorMessage, Ordering, Remedy, ReplicaSet};
+use concur_base::{ErrorMessage, Ordering, Remedy, ReplicaSet};
 use concur_store::dir::{DataDir, write_atomic};
 use std::fmt::Write;
 use std::path::Path;
@@ -208,7 +208,7 @@ fn write_cluster_description(dir: &mut DataDir, text: &str) -> Result<(), NodeEr
 
 fn checksum(text: &[u8]) -> String {
     // FNV-1a is sufficient to distinguish a corrupt file from a different description.
-    let hash = concur_core::internal::fnv1a(text);
+    let hash = concur_base::helpers::fnv1a(text);
     format!("{hash:016x}")
 }
 

@@ -5,7 +5,7 @@
 
 use crate::data_dir::data_dir_watch::DataDirWatch;
 use crate::records::files::SKIPS;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_replica::MeasuredSkip;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@
 use crate::error::NodeError;
 use crate::records::contents::AccessRules;
 use crate::records::files::{ACCESS_RULES, STRICT_ACCESS};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};

@@ -3,7 +3,7 @@
 use super::DirectoryHandle;
 use super::access_lease::{AccessLease, AccessMode, LeaseStart, store_strict_access};
 use crate::handle::Level;
-use concur_core::Footprint;
+use concur_base::Footprint;
 use concur_directory::{Directory, OperatorChange};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout, timeout_at};

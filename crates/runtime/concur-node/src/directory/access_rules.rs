@@ -9,7 +9,7 @@ use crate::error::NodeError;
 use crate::groups::group_table::GroupEntry;
 use crate::records::contents::AccessRules;
 use crate::records::files::ACCESS_RULES;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::tenant_name;
 use std::collections::BTreeMap;
 use std::path::Path;

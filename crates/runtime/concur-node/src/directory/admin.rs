@@ -7,7 +7,7 @@ use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
 use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;
-use concur_core::{Footprint, GroupId, Wire};
+use concur_base::{Footprint, GroupId, Wire};
 use concur_directory::apply::Approval;
 use concur_directory::{
     AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, NamespaceChange, Node, RestoreRequest,
@@ -260,7 +260,7 @@ impl DirectoryHandle {
         if let AdminRequest::RecoverNamespace { id, name, wall_ms, .. } = &mut request
             && let Some((predecessor, _)) = directory.namespace(name)
         {
-            (*id, *wall_ms) = (predecessor.successor(concur_core::internal::fnv1a(id.0.to_le_bytes())), self.0.node.clock.wall_clock_ms());
+            (*id, *wall_ms) = (predecessor.successor(concur_base::helpers::fnv1a(id.0.to_le_bytes())), self.0.node.clock.wall_clock_ms());
         }
         if let AdminRequest::CreateNamespace { id, name, kind, .. } = &request {
             if !kind.is_empty() && !self.0.other_kinds.contains(&kind.as_str()) {

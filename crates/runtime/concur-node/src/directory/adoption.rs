@@ -9,7 +9,7 @@ use crate::config::NodeConfig;
 use crate::error::NodeError;
 pub use crate::records::contents::PendingPlacements;
 use crate::records::files::PLACEMENTS;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{Command, Directory, Placement, RegionRule};
 use concur_peers::Change;
 use std::path::Path;

@@ -5,7 +5,7 @@ use super::leader_duties::JobRunner;
 use super::{DirectoryContext, HostedGroups, directory_id};
 use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::ids::{directory_id_of, member_id};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_directory::{
     Directory, HostingState, Job, JobId, LocalNode, MissingExtensions, Namespace, Pass, Placement, RunningGroup, TieBreak, TieReport,
 };

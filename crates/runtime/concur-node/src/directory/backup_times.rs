@@ -1,7 +1,7 @@
 //! `BackupTimes` keeps the times of the snapshots that this node has sent. It uses a file, because a cluster may have no directory.
 
 use crate::records::files::BACKUPS;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};

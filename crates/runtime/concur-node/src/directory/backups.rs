@@ -2,7 +2,7 @@
 
 use super::{AdminError, DirectoryHandle};
 use crate::ids::member_id;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{ClusterIdentity, Command, DirectoryError, RECEIPT_LEVEL};
 use std::collections::BTreeSet;
 use std::time::Instant;

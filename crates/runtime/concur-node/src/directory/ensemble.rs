@@ -8,7 +8,7 @@ use crate::config::NodeMember;
 use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::ids::member_id;
 use crate::queries::enrolment::query_presence;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_directory::Presence;
 use concur_peers::{Change, ChangeError, Newcomer, Outcome, Role};
 use std::time::Duration;

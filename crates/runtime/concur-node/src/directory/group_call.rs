@@ -4,7 +4,7 @@ use super::DirectoryHandle;
 use crate::groups::group_table::GroupCallHandler;
 use crate::queries::catalog::GroupCallQuery;
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::peer_address;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 

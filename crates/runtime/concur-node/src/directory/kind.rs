@@ -7,7 +7,7 @@ use crate::handle::{GroupStatus, Handle};
 use crate::ids::{directory_id, is_directory_id};
 use crate::kind::{Attachment, GroupContext, Kind};
 use bytes::Bytes;
-use concur_core::{GroupId, StateMachine, StoredState};
+use concur_base::{GroupId, StateMachine, StoredState};
 use concur_directory::{Directory, HostingState};
 use concur_replica::machine_key;
 use concur_store::engine::StoredStates;

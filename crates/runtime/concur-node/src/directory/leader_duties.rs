@@ -6,7 +6,7 @@ use crate::groups::group_table::GroupEntry;
 use crate::handle::TokenRequest;
 use crate::ids::member_id;
 use crate::seeding::{SeedError, Seeder};
-use concur_core::{Epoch, GroupId, ReadToken, Wire};
+use concur_base::{Epoch, GroupId, ReadToken, Wire};
 use concur_directory::{Command, Job, Operation, SuccessionStep};
 use concur_peers::{Change, Outcome};
 use std::fmt::Display;
@@ -22,7 +22,7 @@ pub(super) struct JobRunner {
     /// The name of the job's group, for messages.
     pub(super) name: String,
     /// The directory that ordered the job.
-    pub(super) directory: Option<concur_core::GroupId>,
+    pub(super) directory: Option<concur_base::GroupId>,
     /// The group's replica when the job began.
     pub(super) entry: Option<Arc<GroupEntry>>,
 }

@@ -5,7 +5,7 @@
 //! undo a later `concur apply`.
 
 use super::{AdminError, DirectoryHandle};
-use concur_core::{GroupId, duration_to_string};
+use concur_base::{GroupId, duration_to_string};
 use concur_directory::{AdminRequest, Directory, DirectoryError, NamespaceUpdate};
 use std::time::Duration;
 

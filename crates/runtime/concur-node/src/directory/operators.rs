@@ -2,7 +2,7 @@
 
 use super::{AdminError, DirectoryHandle};
 use crate::handle::{GroupStatus, Level};
-use concur_core::{Footprint, GroupId};
+use concur_base::{Footprint, GroupId};
 use concur_directory::{AdminRequest, Command, Directory, DirectoryError, OPERATOR_LEVEL, OperatorChange, STRICT_ACCESS_LEVEL};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! So each node that the restore creates keeps the backup's ids in the file `saved-ids`.
 
 use super::DirectoryHandle;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::Directory;
 
 impl DirectoryHandle {

@@ -8,7 +8,7 @@ use super::DirectoryHandle;
 use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, MemberState};
 use crate::queries::catalog::{ProtectionQuery, ProtectionReply, ProtectionReport, ProtectionSurveyQuery};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{Command, Directory, Lifecycle, peer_address};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};

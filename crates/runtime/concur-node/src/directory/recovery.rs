@@ -9,7 +9,7 @@ use super::{AdminError, DirectoryHandle};
 use crate::ids::{directory_id_of, member_id};
 use crate::queries::catalog::{DirectoryReportQuery, PeerReport, RecoveryOrder};
 use DirectoryError::NotReady;
-use concur_core::{Epoch, StateMachine};
+use concur_base::{Epoch, StateMachine};
 use concur_directory::{
     Author, Command, DirectoryError, DirectoryRecoveryPlan, DirectoryReport, HistoryRelation, NODES_MAX, plan_directory_recovery,
 };

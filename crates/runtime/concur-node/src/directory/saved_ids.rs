@@ -2,7 +2,7 @@
 
 use crate::error::NodeError;
 use crate::records::files::SAVED_IDS;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use super::{DirectoryHandle, directory_id};
 use crate::queries::catalog::SettingsQuery;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::AdminReply;
 use concur_peers::{Member, Role};
 use futures_util::future::join_all;

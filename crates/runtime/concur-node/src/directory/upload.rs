@@ -3,7 +3,7 @@
 use super::{AdminError, DirectoryHandle};
 use crate::config::GroupOptions;
 use bytes::Bytes;
-use concur_core::{GroupId, Ordering, ReplicaSet};
+use concur_base::{GroupId, Ordering, ReplicaSet};
 use concur_directory::DirectoryError::{Impossible, Invalid, NotFound, NotReady};
 use concur_directory::{AdminRequest, Lifecycle, RestoreRequest};
 use concur_peers::Configuration;

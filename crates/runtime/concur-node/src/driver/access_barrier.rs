@@ -2,7 +2,7 @@
 //!
 //! The log alone is not enough. A member that restarts without a quorum serves weak reads under the rules in its stored state.
 
-use concur_core::Frontier;
+use concur_base::Frontier;
 use concur_replica::{Output, Refused, Reply, RequestId};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ struct HeldStep {
     is_stored: bool,
     deadline: Instant,
     replies: Vec<(RequestId, Result<Reply, Refused>)>,
-    unconfirmed_members: Vec<(RequestId, concur_core::ReplicaSet)>,
+    unconfirmed_members: Vec<(RequestId, concur_base::ReplicaSet)>,
 }
 
 impl AccessBarrier {
@@ -57,7 +57,7 @@ impl AccessBarrier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Epoch;
+    use concur_base::Epoch;
 
     #[test]
     fn reply_waits_for_the_engine_or_the_deadline() {

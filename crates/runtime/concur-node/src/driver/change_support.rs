@@ -3,7 +3,7 @@
 use super::clock::ConnectedNodes;
 use super::local_replica::LocalReplica;
 use crate::peers::PeerInfo;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_directory::{default_kind_extension, kind_extension, strategy_extension};
 use concur_peers::{Change, SHORTCUT_LEVEL};
 use std::collections::BTreeMap;

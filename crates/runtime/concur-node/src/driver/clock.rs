@@ -1,6 +1,6 @@
 //! A node's clocks, and the set of nodes that it is connected to.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 

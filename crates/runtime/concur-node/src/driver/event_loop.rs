@@ -12,7 +12,7 @@ use super::views::{ViewEvent, Views};
 use super::write_behind::SharedWriteBehind;
 use crate::data_dir::engine::catch_state_read_error;
 use crate::error::NodeError;
-use concur_core::{GroupId, Pieces, Time};
+use concur_base::{GroupId, Pieces, Time};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -4,7 +4,7 @@
 //! So the driver limits the commands in flight of the groups that ask for more than their share. The excess waits in that group's own
 //! queue, and is rejected there if it waits too long. No command is reordered, and nothing is limited while the thread has idle time.
 
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;

@@ -7,7 +7,7 @@ use super::write_behind::SharedWriteBehind;
 use crate::error::NodeError;
 use crate::peers::{Attributes, PeerInfo};
 use bytes::Bytes;
-use concur_core::{Frontier, GroupId, Health, Ticket, Time};
+use concur_base::{Frontier, GroupId, Health, Ticket, Time};
 use concur_directory::NamespaceSettings;
 use concur_directory::finding::Finding;
 use concur_peers::Configuration;

@@ -5,7 +5,7 @@ use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
 use crate::groups::group_view::GroupView;
 use crate::handle::{GroupStatus, MemberStatus};
-use concur_core::{ReplicaId, StateMachine};
+use concur_base::{ReplicaId, StateMachine};
 use concur_directory::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM, NO_MAJORITY_PHRASE};
 use concur_directory::finding::{Cause, Finding, Remedy};
 use concur_peers::{Role, describe_exclusion};
@@ -100,7 +100,7 @@ impl<M: StateMachine> LocalReplica<M> {
             reachable = reachable.minus(self.replica.unresponsive_members()).with(config.me);
         }
         let is_quorum = |phase| config.quorums.is_quorum(phase, reachable.intersection(config.voters()));
-        is_quorum(concur_core::Phase::Accept) && (self.cached_status.leader.is_some() || is_quorum(concur_core::Phase::Prepare))
+        is_quorum(concur_base::Phase::Accept) && (self.cached_status.leader.is_some() || is_quorum(concur_base::Phase::Prepare))
     }
 
     /// Whether the node runs without its data directory.
@@ -294,7 +294,7 @@ fn log_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNodes) 
             let reachable = local.member_ids.connected_replicas(nodes).with(settings.config.me).intersection(voters);
             let reachable = reachable.minus(local.replica.unresponsive_members());
             let unreachable = voters.minus(reachable).iter().map(name_of).collect::<Vec<_>>().join(" ");
-            if settings.config.quorums.is_quorum(concur_core::Phase::Accept, reachable) {
+            if settings.config.quorums.is_quorum(concur_base::Phase::Accept, reachable) {
                 tracing::warn!(namespace, unreachable, "lost the leader: writes wait for an election");
             } else {
                 tracing::warn!(namespace, unreachable, "lost the quorum: writes wait until enough voters are reachable");
@@ -312,7 +312,7 @@ fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNode
         Some(reachable.minus(local.replica.unresponsive_members())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
     let candidates = responsive.minus(local.replica.divergence().diverged_members);
     let preferred_leader = local.replica.settings().configuration.first.filter(|&preferred_leader| candidates.contains(preferred_leader));
-    let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, responsive) && role != MemberState::Joining;
+    let has_quorum = config.quorums.is_quorum(concur_base::Phase::Accept, responsive) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
     let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
     is_available.then(|| preferred_leader.or_else(|| candidates.iter().next()))?

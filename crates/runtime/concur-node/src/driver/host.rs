@@ -39,7 +39,7 @@ use crate::ids::{is_directory_id, may_sleep};
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
 use crate::random::random;
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_network::Envelope;
 use log::{LogState, SyncWaiter};
 use pulses::{PULSE, Pulses};

@@ -5,7 +5,7 @@ use super::notices::Notice;
 use super::proxy::Proxy;
 use super::reports::{CheckpointRecords, Report, ReportSink};
 use crate::error::NodeError;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::task::Context;
 use std::time::Instant;
 

@@ -4,7 +4,7 @@
 //! compares two measurements of this member, so it needs no model of the workload.
 
 use super::local_replica::LocalReplica;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_directory::finding::{Cause, Finding};
 use concur_replica::LocalReadCounts;
 use std::time::{Duration, Instant};

@@ -16,7 +16,7 @@ use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use crate::requests::RequestLog;
 use crate::round_trips::RoundTrips;
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine};
+use concur_base::{Confirmation, Epoch, Footprint, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine};
 use concur_directory::NamespaceSettings;
 use concur_directory::finding::Finding;
 use concur_peers::Configuration;

@@ -2,7 +2,7 @@
 
 use super::clock::ConnectedNodes;
 use crate::ids::{member_id, public_cluster_id, public_member_id};
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_peers::Configuration;
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The messages from the host to a driver. They can cross threads, and are delivered in the order in which they were sent.
 
 use super::group::{GroupLaunch, GroupNotice};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 
 pub(super) enum Notice {

@@ -186,7 +186,7 @@ impl Mailbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{GroupId, Ticket};
+    use concur_base::{GroupId, Ticket};
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
     use std::task::Wake;
 

@@ -15,7 +15,7 @@ use crate::handle::token::TokenWaiter;
 use crate::handle::{GroupRequest, TokenRequest};
 use crate::peers::PeerInfo;
 use bytes::Bytes;
-use concur_core::{Pieces, StateMachine, Time, Wire};
+use concur_base::{Pieces, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
 use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
@@ -47,7 +47,7 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     needs_access_sync: bool,
     output: Output,
     /// The last ticket for which the group has requested a sync.
-    awaited_ticket: Option<concur_core::Ticket>,
+    awaited_ticket: Option<concur_base::Ticket>,
     /// `output` holds effects that have not been performed.
     has_effects: bool,
     /// The state has changed since the background tasks last saw it.

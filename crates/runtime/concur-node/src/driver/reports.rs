@@ -6,7 +6,7 @@ use crate::groups::group_table::GroupEntry;
 use crate::handle::{DefragmentError, SnapshotSource};
 use crate::peers::GroupListing;
 use bytes::Bytes;
-use concur_core::{GroupId, Pieces, ReplicaSet, Ticket};
+use concur_base::{GroupId, Pieces, ReplicaSet, Ticket};
 use concur_peers::Configuration;
 use concur_store::engine::EngineError;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! groups, so the cost of an iteration does not depend on the number of idle ones.
 
 use super::group::Group;
-use concur_core::{GroupId, Time};
+use concur_base::{GroupId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

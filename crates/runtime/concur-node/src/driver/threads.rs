@@ -13,7 +13,7 @@ use super::proxy::{GroupThread, Proxy};
 use super::reports::GroupRegistration;
 use super::write_behind::SharedWriteBehind;
 use crate::error::{NodeError, io};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::sync::mpsc;
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@
 //! and finds nothing to do after it, so most of those visits omit the tick.
 
 use super::group::TICK_INTERVAL;
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);

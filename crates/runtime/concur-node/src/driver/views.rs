@@ -5,7 +5,7 @@
 //! the view is complete, the peer no longer needs it, or the node stops. The node joins the thread, because another process may own the
 //! file afterwards.
 
-use concur_core::{EntriesEncoder, GroupId};
+use concur_base::{EntriesEncoder, GroupId};
 use concur_replica::ViewChunk;
 use concur_store::engine::{EngineError, EngineReader};
 use std::collections::BTreeMap;

@@ -14,7 +14,7 @@
 
 use crate::ids::is_directory_id;
 use bytes::Bytes;
-use concur_core::{Change, GroupId, StateMachine, Wire};
+use concur_base::{Change, GroupId, StateMachine, Wire};
 use concur_peers::PACKED_FORMAT_LEVEL;
 use concur_replica::{FetchedChunk, InstalledSnapshot, Replica, WriteBatch, configuration_of};
 use concur_store::engine::{
@@ -394,7 +394,7 @@ pub(crate) fn full_state_batch<M: StateMachine>(replica: &Replica<M>) -> WriteBa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Epoch, Mark};
+    use concur_base::{Epoch, Mark};
 
     #[test]
     fn only_a_change_of_the_directory_requests_the_next_sync() {

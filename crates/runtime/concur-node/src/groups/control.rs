@@ -4,7 +4,7 @@ use crate::config::GroupOptions;
 use crate::error::NodeError;
 use crate::groups::group_table::GroupEntry;
 use bytes::Bytes;
-use concur_core::{GroupId, ReplicaSet};
+use concur_base::{GroupId, ReplicaSet};
 use concur_directory::{GroupReport, NamespaceSettings, TieBreak};
 use concur_peers::Configuration;
 use concur_store::engine::EngineCommand;
@@ -99,7 +99,7 @@ pub(crate) struct NodeSnapshot {
     /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
     pub(crate) discovered_directory: Option<(GroupId, Configuration)>,
     /// The highest history among the directories of the connected peers.
-    pub(crate) newest_peer_directory: Option<concur_core::Epoch>,
+    pub(crate) newest_peer_directory: Option<concur_base::Epoch>,
     /// The node's first client address, or empty.
     pub(crate) client_address: String,
 }

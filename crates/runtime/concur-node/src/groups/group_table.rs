@@ -7,7 +7,7 @@ use crate::handle::{AnyHandle, Handle};
 use crate::metrics::recorders::RequestRecorder;
 use crate::requests::RequestLog;
 use bytes::Bytes;
-use concur_core::{GroupId, StateMachine};
+use concur_base::{GroupId, StateMachine};
 use concur_directory::NamespaceSettings;
 use std::any::Any;
 use std::collections::BTreeMap;

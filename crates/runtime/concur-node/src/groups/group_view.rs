@@ -1,6 +1,6 @@
 //! `GroupView` is a member's role, leader and members, which its group publishes whenever they change.
 
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_peers::Configuration;
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use crate::ids::is_directory_id;
 use crate::kind::{GroupContext, Kinds, SealedCopy, UnstartedGroup};
 use crate::random::random_id;
 use bytes::Bytes;
-use concur_core::{BootCount, Corrupt, GroupId, Ordering, Strategy};
+use concur_base::{BootCount, Corrupt, GroupId, Ordering, Strategy};
 use concur_peers::{Configuration, FEATURE_LEVEL, IDENTITY_LEVEL, KIND_LEVEL};
 use concur_replica::RecoveredState;
 use concur_store::engine::{RedbStoredState, StoredStates};

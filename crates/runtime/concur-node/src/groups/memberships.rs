@@ -6,7 +6,7 @@ use crate::directory::HostedGroups;
 use crate::error::NodeError;
 use crate::ids::{group_id, is_directory_id};
 use crate::join::JoinedGroup;
-use concur_core::{GroupId, Ordering};
+use concur_base::{GroupId, Ordering};
 use concur_peers::Configuration;
 use concur_store::engine::RedbEngine;
 

@@ -14,7 +14,7 @@
 //! The knowledge is a lease, which a running node keeps renewing. After a start or a pause it has expired, and the groups hold their
 //! requests until the node has asked its peers. A closed group keeps voting, so a namespace that was not replaced serves at other nodes.
 
-use concur_core::{Epoch, GroupId, wire_struct};
+use concur_base::{Epoch, GroupId, wire_struct};
 use concur_directory::Directory;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use super::{Answer, ClientId, ConfirmedTokenResult, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
-use concur_core::{Epoch, Footprint, ReadToken, SessionId, StateMachine};
+use concur_base::{Epoch, Footprint, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
 use concur_replica::Refused;
 use std::any::Any;

@@ -4,7 +4,7 @@ use super::{
     Answer, ClientId, ConfirmedResult, Consistency, GroupRequest, Handle, Refused, ReplyBudget, SessionPosition, SnapshotSource, Stamp,
 };
 use bytes::Bytes;
-use concur_core::{Footprint, StateMachine};
+use concur_base::{Footprint, StateMachine};
 use concur_peers::Change;
 use std::time::Instant;
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 use super::{Answer, ConfirmedResult, Handle, Refused, SessionPosition};
 use crate::random::random_id;
 use bytes::Bytes;
-use concur_core::{SessionId, StateMachine};
+use concur_base::{SessionId, StateMachine};
 use std::time::Duration;
 
 /// A client session with one group, known to all its members. A command whose outcome is unknown ([`Refused::Unknown`]) can be

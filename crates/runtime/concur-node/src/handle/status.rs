@@ -1,6 +1,6 @@
 //! The status of a group and its members, as one node sees it.
 
-use concur_core::{Frontier, GroupId};
+use concur_base::{Frontier, GroupId};
 use concur_directory::finding::Finding;
 use concur_peers::{Configuration, Member};
 use concur_replica::{LocalReadCounts, MemberState};

@@ -2,7 +2,7 @@
 
 use super::{Answer, GroupRequest, Handle, Refused, Reply, ReplyBudget, SessionPosition};
 use bytes::Bytes;
-use concur_core::{Confirmation, HistoryMismatch, Level, ReadOptions, ReadToken, StateMachine};
+use concur_base::{Confirmation, HistoryMismatch, Level, ReadOptions, ReadToken, StateMachine};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -55,7 +55,7 @@ pub enum TokenRefused {
     TooEarly,
 }
 
-concur_core::debug_as_display!(TokenRefused);
+concur_base::debug_as_display!(TokenRefused);
 
 /// A reply and the token that covers it, or an error.
 pub type TokenResult = Result<(Reply, ReadToken), TokenRefused>;
@@ -135,8 +135,8 @@ impl TokenRequest {
 }
 
 impl TokenWaiter {
-    /// Sends the response, with the token advanced to the given [`Position`](concur_core::Position).
-    pub(crate) fn respond(self, response: Answer, confirmation: Option<Confirmation>, position: Option<concur_core::Position>) {
+    /// Sends the response, with the token advanced to the given [`Position`](concur_base::Position).
+    pub(crate) fn respond(self, response: Answer, confirmation: Option<Confirmation>, position: Option<concur_base::Position>) {
         let Self { mut token, is_write, reply, .. } = self;
         position.into_iter().for_each(|position| token.record(position, is_write));
         let _ = reply.send(response.map(|reply| (reply, token, confirmation)).map_err(TokenRefused::from));

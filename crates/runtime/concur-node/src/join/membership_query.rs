@@ -6,7 +6,7 @@ use crate::directory::is_created_by_directory;
 use crate::error::{NodeError, io};
 use crate::ids::{directory_history_of, group_id, is_directory_id};
 use crate::peers::{GrpcChannel, MembershipReport};
-use concur_core::{ErrorMessage, GroupId, Remedy, Wire};
+use concur_base::{ErrorMessage, GroupId, Remedy, Wire};
 use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_proto::concur::peer::v1::peer_client::PeerClient;

@@ -12,7 +12,7 @@ use crate::config::{GroupOptions, NodeConfig};
 use crate::directory::HostedRecord;
 use crate::error::NodeError;
 use crate::records::files::INITIAL_NAMESPACES;
-use concur_core::{GroupId, Ordering};
+use concur_base::{GroupId, Ordering};
 use concur_peers::{Configuration, KIND_LEVEL};
 use concur_store::dir::Identity;
 

@@ -9,7 +9,7 @@ use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query
 use crate::data_dir::lineage::{LineageRecord, decode_lineage};
 use crate::error::NodeError;
 use crate::ids::is_directory_id;
-use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
+use concur_base::{GroupId, Phase, ReplicaSet, Strategy};
 use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, Member};
 use concur_store::dir::DataDir;

@@ -3,7 +3,7 @@
 use super::EpochTotals;
 use crate::handle::GroupStatus;
 use crate::monitor::certificate_watch::Validities;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::alarms::{DIVERGED_ALARM, INCONSISTENT_ALARM};
 use concur_directory::health::ReportedFinding;
 use concur_proto::concur::admin::v1::Finding;

@@ -1,7 +1,7 @@
 //! The findings about a namespace of a closed cluster that is open, has an exemption, or admits none of its own clients.
 
 use crate::directory::{AccessMode, DirectoryHandle};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::finding::{Cause, Finding, Remedy};
 use concur_directory::{RegionRule, keyspace_of_shard, tenant_name};
 

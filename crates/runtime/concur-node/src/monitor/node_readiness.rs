@@ -9,7 +9,7 @@ use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::directory::DirectoryHandle;
 use crate::groups::group_table::GroupEntry;
 use crate::queries::enrolment::query_presence;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{DIRECTORY_NAME, Directory, Lifecycle, Namespace, Presence};
 use concur_http::probe::{CheckResult, HealthQuery};
 use concur_peers::Role;

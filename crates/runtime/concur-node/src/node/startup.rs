@@ -20,7 +20,7 @@ use crate::records::contents::AccessRules;
 use crate::records::files::ACCESS_RULES;
 use crate::round_trips::RoundTrips;
 use bytes::Bytes;
-use concur_core::{BootCount, GroupId};
+use concur_base::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
 use concur_store::dir::{DataDir, Owner};
 use concur_store::engine::RedbEngine;

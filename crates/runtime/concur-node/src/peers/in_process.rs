@@ -5,7 +5,7 @@ use super::peer_info::{
 };
 use super::{Links, Peers};
 use bytes::Bytes;
-use concur_core::{GroupId, Health, Pieces};
+use concur_base::{GroupId, Health, Pieces};
 use concur_peers::{Configuration, DiskRecord, FEATURE_LEVEL};
 use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;

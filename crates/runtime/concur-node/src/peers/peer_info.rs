@@ -2,7 +2,7 @@
 
 pub(crate) use crate::records::contents::Attributes;
 use bytes::Bytes;
-use concur_core::{GroupId, Health};
+use concur_base::{GroupId, Health};
 use concur_peers::{Configuration, DiskReport, Member, StaleDisk};
 use concur_replica::PeerIdentity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +130,7 @@ pub(crate) struct PeerInfo {
     /// The kinds and strategies that it has announced.
     pub(crate) extensions: Arc<BTreeSet<String>>,
     /// The history of the directory that the peer runs, or 0.
-    pub(crate) directory_history: concur_core::Epoch,
+    pub(crate) directory_history: concur_base::Epoch,
     /// The cluster id in the peer's configuration, or 0.
     pub(crate) cluster_id: u64,
 }

@@ -53,7 +53,7 @@ use crate::data_dir::lineage::LineageStore;
 use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
 pub(crate) use attributes::AttributeStore;
-use concur_core::Pieces;
+use concur_base::Pieces;
 use concur_directory::Directory;
 use concur_network::LinkLoad;
 use concur_tls::Dialer;

@@ -4,7 +4,7 @@ use super::peer_query::{PeerQuery, QueryReply};
 use crate::groups::serving_gate::ReplacedGroups;
 use crate::handle::Level;
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, wire_struct};
+use concur_base::{Epoch, GroupId, wire_struct};
 use concur_directory::{DirectoryError, DirectoryReport, Lineage};
 use concur_measure::{NodeMeasurements, WINDOW_MAX};
 use http::{HeaderValue, Response};

@@ -8,8 +8,8 @@
 use crate::config::NodeConfig;
 use crate::peers::GrpcChannel;
 use bytes::Bytes;
-use concur_core::internal::root_cause;
-use concur_core::{Wire, wire_struct};
+use concur_base::helpers::root_cause;
+use concur_base::{Wire, wire_struct};
 use concur_directory::{Applicant, Boot, Lineage, NodeState, Presence};
 use concur_http::ResponseFuture;
 use concur_tls::{Dialer, timeout_after_lookup};

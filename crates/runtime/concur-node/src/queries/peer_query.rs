@@ -1,7 +1,7 @@
 //! `PeerQuery` describes a query between the running nodes of a cluster: a POST without a body, whose arguments are in its path.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use http::Response;
 
 /// A query, as a value that holds its arguments.

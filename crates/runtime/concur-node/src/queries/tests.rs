@@ -10,7 +10,7 @@ use crate::data_dir::lineage::LineageStore;
 use crate::handle::Level;
 use crate::peers::{InProcessQueries, QueryHandler};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, Wire};
+use concur_base::{Epoch, GroupId, Wire};
 use concur_directory::{Boot, Lineage};
 use concur_measure::WINDOW_MAX;
 use concur_store::dir::{DataDir, Owner};

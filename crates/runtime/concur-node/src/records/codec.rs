@@ -1,7 +1,7 @@
 //! A `Codec` converts between a record and the bytes that follow its file's checksum.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_directory::HostingState;
 
 const HOSTING_VERSION: u8 = 1;

@@ -1,6 +1,6 @@
 //! The types that this crate defines for the contents of records, with their encodings. The modules that use them have their methods.
 
-use concur_core::{GroupId, wire_enum, wire_struct};
+use concur_base::{GroupId, wire_enum, wire_struct};
 use concur_directory::{AccessExemptions, Lineage, Placement, RegionRule};
 #[cfg(feature = "serve")]
 use concur_directory::{Applicant, BootstrapRecord};
@@ -50,7 +50,7 @@ pub enum EnrolmentStage {
 #[cfg(feature = "serve")]
 wire_struct!(EnrolmentRecord { applicant, promise, stage });
 #[cfg(feature = "serve")]
-concur_core::wire_enum!(EnrolmentStage { 0 => Empty, 1 => Member, 2 => Retired, 3 => Erasing });
+concur_base::wire_enum!(EnrolmentStage { 0 => Empty, 1 => Member, 2 => Retired, 3 => Erasing });
 
 /// The cluster's response to a joining node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use super::codec::Codec;
 use super::contents::EnrolmentRecord;
 use super::contents::{AccessRules, Attributes, FirstStart, JoinRecord, JoinedGroup, LineageRecord, PendingPlacements};
 use super::record_file::{Durability, Ignore, RecordFile, Stop, UnknownFormat, Warn};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{Credential, HostingState, OperatorRole, RestoreGap};
 use concur_replica::MeasuredSkip;
 use std::collections::{BTreeMap, BTreeSet};

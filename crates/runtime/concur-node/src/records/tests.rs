@@ -11,7 +11,7 @@ use crate::directory::{BackupTimes, HostedGroups, HostedRecord, PendingPlacement
 use crate::join::{JoinRecord, JoinedGroup, added_namespaces};
 use crate::peers::{AttributeStore, Attributes, DiskHistory};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReplicaSet, Wire};
+use concur_base::{Epoch, GroupId, ReplicaSet, Wire};
 use concur_directory::{Applicant, Credential, OperatorRole, RestoreGap, RestoreGapKind, Secret};
 use concur_peers::{Configuration, DiskReport, Newcomer, Role};
 use concur_replica::MeasuredSkip;

@@ -1,6 +1,6 @@
 //! `RequestRecord` describes a finished call, in bounded memory.
 
-use concur_core::Level;
+use concur_base::Level;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -16,8 +16,8 @@ use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::join::{JoinRecord, MembershipQuery};
 use crate::queries::enrolment::{AnnounceQuery, AuthenticationQuery, NodeStateQuery, query_member};
-use concur_core::internal::fnv1a;
-use concur_core::{Remedy, ReplicaId, ReplicaSet, Wire};
+use concur_base::helpers::fnv1a;
+use concur_base::{Remedy, ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
     BootstrapRecord, Census, DIRECTORY_NAME, DiskState, EmptyNode, HistoryRelation, Lineage, NodeState, Presence, StartIntent, StartPolicy,
     StartStep, StartingNode,

@@ -7,7 +7,7 @@ use crate::directory::{HostedGroups, load_stored_copy};
 use crate::error::NodeError;
 use crate::groups::memberships;
 use crate::ids::is_directory_id;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::Configuration;
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::Engine;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 use super::{Engine, EngineError, EngineReader, GroupWrite, StateView, WriteBatch};
 

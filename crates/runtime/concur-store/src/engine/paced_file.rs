@@ -369,7 +369,7 @@ fn page_overlap(page: u64, span: Range<u64>) -> (Range<usize>, Range<usize>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
 
     #[test]
     fn reads_see_every_write_and_a_failed_file_never_changes() {

@@ -31,7 +31,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concur_core::{EncodedEntries, GroupId};
+use concur_base::{EncodedEntries, GroupId};
 use redb::{CompactionError, CompactionMode, Database, Durability, Error, ReadTransaction, WriteTransaction};
 
 use self::error::engine_error;

@@ -5,7 +5,7 @@ mod rewrite;
 
 use std::sync::mpsc::{self, Receiver};
 
-use concur_core::StoredState;
+use concur_base::StoredState;
 
 use super::*;
 
@@ -393,7 +393,7 @@ fn corruption_is_rejected_on_open_or_harmless() {
     let (closed_path, crashed_path, corrupted_path) =
         (scratch.path().join("state.redb"), scratch.path().join("crashed.redb"), scratch.path().join("corrupted.redb"));
     let expected = write_test_files(&closed_path, &crashed_path);
-    let mut rng = concur_core::Rng::new(7);
+    let mut rng = concur_base::Rng::new(7);
     for file in [closed_path, crashed_path] {
         let intact_bytes = std::fs::read(&file).expect("the read succeeds");
         let used_offsets: Vec<usize> = (0..intact_bytes.len()).filter(|&offset| intact_bytes[offset] != 0 || offset < 4_096).collect();

@@ -32,7 +32,7 @@
 //! split into fragments: all but the last carry [`MORE_FRAGMENTS_FLAG`], and all but the first carry [`CONTINUATION_FLAG`].
 
 use super::disk::BLOCK_BYTES;
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 /// The node that owns the log. A log with another identity is rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,7 +21,7 @@
 //! would find E, which attests that everything below 20480 was durable. The disk has then corrupted a synced frame: that is damage, and the
 //! node must not vote.
 
-use concur_core::internal::CollectMap;
+use concur_base::helpers::CollectMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;

@@ -5,7 +5,7 @@ mod scrub;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_base::Wire;
 
 use super::format::{ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, SegmentHeader, segment_header_crc};
 use super::*;

@@ -2,7 +2,7 @@
 
 use super::merge::MergedBackup;
 use super::{Manifest, ManifestEntry, SavedBackup};
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
 use std::collections::{BTreeMap, BTreeSet};
 

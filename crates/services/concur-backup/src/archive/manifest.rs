@@ -1,8 +1,8 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
 use crate::restore::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
-use concur_core::GroupId;
-use concur_core::internal::CollectMap;
+use concur_base::GroupId;
+use concur_base::helpers::CollectMap;
 use concur_directory::{
     AccessExemptions, ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin,
     Survival, keyspace_of_shard,
@@ -332,7 +332,7 @@ impl std::fmt::Display for Manifest {
 /// A hash that ignores white space and the order of keys.
 fn checksum(mut value: Value) -> String {
     value.sort_all_objects();
-    format!("{:016x}", concur_core::internal::fnv1a(value.to_string().into_bytes()))
+    format!("{:016x}", concur_base::helpers::fnv1a(value.to_string().into_bytes()))
 }
 
 impl ManifestEntry {

@@ -103,7 +103,7 @@ impl<'a> MergedBackup<'a> {
         };
         if self.backups.len() > 1 {
             merged.sources_hash =
-                concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));
+                concur_base::helpers::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));
         }
         let regions = self.backups.iter().flat_map(|backup| backup.manifest.regions.clone().unwrap_or_default());
         merged.regions.extend(regions.map(|(name, jurisdictions)| (name, jurisdictions.into_iter().collect())));
@@ -274,7 +274,7 @@ impl Candidate<'_> {
     fn supersedes(self, earlier: Self) -> Result<bool> {
         let (new, old) = (self.entry, earlier.entry);
         // An online recovery or restore changes the id, and raises the history.
-        let is_related = new.id == old.id || u64::from_str_radix(&old.id, 16).is_ok_and(|id| new.is_related_to(concur_core::GroupId(id)));
+        let is_related = new.id == old.id || u64::from_str_radix(&old.id, 16).is_ok_and(|id| new.is_related_to(concur_base::GroupId(id)));
         let is_same_group = new.cluster == old.cluster && is_related;
         // A member that is cut off names no disk but its own.
         let has_other_disks = !new.disks.is_empty() && !old.disks.is_empty() && !new.shares_disk(old) && new.stale != Some(true);
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn later_backup_of_a_replaced_group_does_not_replace_its_successor() {
-        let successor = format!("{:x}", concur_core::GroupId(1).successor(u64::MAX).0);
+        let successor = format!("{:x}", concur_base::GroupId(1).successor(u64::MAX).0);
         let mut backups = [(1, successor.as_str(), 9, false), (2, "1", 5, true)].map(backup);
         backups[0].manifest.namespaces[0].history = 1000;
         assert_eq!(MergedBackup::new(&backups).unwrap().snapshots().next().unwrap().1.id, successor);

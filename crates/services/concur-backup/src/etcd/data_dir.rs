@@ -48,7 +48,7 @@ pub enum DirectoryError {
     Log(#[from] LogError),
 }
 
-concur_core::debug_as_display!(DirectoryError);
+concur_base::debug_as_display!(DirectoryError);
 
 /// An open etcd data directory. Its lock keeps etcd from starting on it.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use super::{
     TOMBSTONE, revision_key,
 };
 use bytes::Bytes;
+use concur_base::Corrupt;
 use concur_bolt::trailer::{HASH_BYTES, HashingWriter};
 use concur_bolt::{BoltError, Layout, Writer};
-use concur_core::Corrupt;
 use concur_kv::{
     Access, AlarmKind, AuthRevision, Permission, PortableAuth, PortableEntry, PortableLease, PortableSummary, PortableVersion,
 };

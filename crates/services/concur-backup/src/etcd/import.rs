@@ -6,9 +6,9 @@
 
 use super::{ALARM, AUTH, AUTH_ROLES, AUTH_USERS, FINISHED_COMPACTION, KEY, LEASE, META, SCHEDULED_COMPACTION, parse_revision_key};
 use bytes::Bytes;
+use concur_base::Corrupt;
+use concur_base::helpers::{FNV_OFFSET_BASIS, hash_field};
 use concur_bolt::{BoltError, Reader, Trailer};
-use concur_core::Corrupt;
-use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
 use concur_kv::{
     Access, Alarm, AlarmKind, AuthRevision, KeyValue, LEASE_TTL_MAX_S, LeaseId, Permission, PortableAuth, PortableEntry, PortableLease,
     PortableSummary, PortableVersion, QUOTA_BYTES, Revision, Role,
@@ -39,7 +39,7 @@ pub enum FileError {
     },
 }
 
-concur_core::debug_as_display!(FileError);
+concur_base::debug_as_display!(FileError);
 
 impl From<BoltError> for FileError {
     fn from(error: BoltError) -> Self {

@@ -100,7 +100,7 @@ pub enum EtcdImportError {
     },
 }
 
-concur_core::debug_as_display!(EtcdImportError);
+concur_base::debug_as_display!(EtcdImportError);
 
 /// Compares the data directories of an etcd cluster's members and chooses the database to import. With `accept_loss`, succeeds even if
 /// acknowledged writes may be missing from it. The directories are not modified.

@@ -2,9 +2,9 @@
 
 use super::*;
 use bytes::Bytes;
+use concur_base::GroupId;
 use concur_bolt::trailer::HashingWriter;
 use concur_bolt::{BoltError, Writer};
-use concur_core::GroupId;
 use concur_kv::{Access, Account, AuthCommand, Command, Config, DeleteRange, Kv, KvError, LeaseId, Permission, Put, RangeQuery, Reply};
 use concur_replica::stored_key;
 use concur_store::engine::{Engine, EngineReader, GroupWrite, MemoryEngine, StateView};

@@ -51,7 +51,7 @@ pub enum LogError {
     },
 }
 
-concur_core::debug_as_display!(LogError);
+concur_base::debug_as_display!(LogError);
 
 /// A position in a log. Among a majority of logs, the one with the highest last position holds every committed entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

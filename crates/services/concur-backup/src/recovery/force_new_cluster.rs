@@ -17,7 +17,7 @@ use crate::restore::ownership::OwnerGuard;
 use crate::restore::root_password::{RootPassword, check_no_references, refusal};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, Remedy, ReplicaId, StateMachine, Strategy};
+use concur_base::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, Remedy, ReplicaId, StateMachine, Strategy};
 use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
 use concur_kv::{Kv, Revision, write_offline_successor_state};
 use concur_kv_service::{RootState, replace_root_reference};

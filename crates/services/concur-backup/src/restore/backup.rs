@@ -96,7 +96,7 @@ pub struct NamespaceBackup {
     /// With an outline, a member that will not hold the namespace does not need its file.
     pub outline: Option<SnapshotOutline>,
     /// Its id in the manifest, for a member that lacks the file.
-    pub(crate) saved_id: Option<concur_core::GroupId>,
+    pub(crate) saved_id: Option<concur_base::GroupId>,
 }
 
 impl NamespaceBackup {

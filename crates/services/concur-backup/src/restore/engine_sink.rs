@@ -2,7 +2,7 @@
 
 use super::OfflineError;
 use bytes::Bytes;
-use concur_core::{Corrupt, GroupId};
+use concur_base::{Corrupt, GroupId};
 use concur_node::{EntryVisitor, StateSink};
 use concur_store::engine::{Engine, RedbEngine, WriteBatch};
 use std::collections::BTreeMap;

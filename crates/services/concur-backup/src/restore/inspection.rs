@@ -3,8 +3,8 @@
 use super::backup::{NamespaceBackup, SnapshotOutline};
 use super::{EtcdSummary, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, state_summary};
 use bytes::Bytes;
-use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
-use concur_core::{Corrupt, Epoch, GroupId, Wire};
+use concur_base::helpers::{FNV_OFFSET_BASIS, hash_field};
+use concur_base::{Corrupt, Epoch, GroupId, Wire};
 use concur_kv::cross_txn::{FENCE_STATE_KEY, Fence, FenceState};
 use concur_kv::{PortableAuth, PortableEntry};
 use concur_kv_service::{RootState, USERS_END_KEY};

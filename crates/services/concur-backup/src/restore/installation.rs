@@ -10,8 +10,8 @@ use super::root_password::{RootPassword, check_no_references, open_cluster_error
 use super::staging::Staging;
 use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
-use concur_core::internal::hash_field;
-use concur_core::{Corrupt, Epoch, GroupId, Ordering};
+use concur_base::helpers::hash_field;
+use concur_base::{Corrupt, Epoch, GroupId, Ordering};
 use concur_directory::{AccessExemptions, CLOSURE_LEVEL, DEFAULT_GRACE};
 use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
 use concur_kv::{Kv, OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};

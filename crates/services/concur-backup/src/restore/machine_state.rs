@@ -1,7 +1,7 @@
 //! Loads a snapshot's state machine. Checksums show only that a file has not changed, not that a node can start from it.
 
 use super::{Summary, ordering_name};
-use concur_core::{Corrupt, StateMachine};
+use concur_base::{Corrupt, StateMachine};
 use concur_kv::{Kv, Ordering};
 use concur_replica::machine_key;
 use concur_store::snapshot::{SnapshotError, SnapshotReader};
@@ -39,7 +39,7 @@ mod tests {
     fn malformed_record_with_valid_checksums_is_found() {
         let directory = concur_testkit::TempDir::new("machine-state");
         let (path, header) =
-            (directory.join("snapshot"), SnapshotHeader { cluster: 1, node: 1, group: concur_core::GroupId(0), mark: "".into() });
+            (directory.join("snapshot"), SnapshotHeader { cluster: 1, node: 1, group: concur_base::GroupId(0), mark: "".into() });
         for record in [None, Some(("r".into(), "malformed".into()))] {
             let (store, mut writer) = (Kv::new(Default::default()), SnapshotWriter::new(File::create(&path).unwrap(), &header).unwrap());
             let state = store.state_entries().chain(record.clone()).map(|(key, value)| (stored_key(&key), value));

@@ -11,8 +11,8 @@ use super::installation::{InspectedFile, RestorePlan, RestoredNamespace, policy_
 use super::residency::{Regions, RuleOverrides, check_voters, members_in, override_hint, regions_of};
 use super::staging::Staging;
 use super::{FileOptions, OfflineError, ordering_name, reject_etcd_directory};
-use concur_core::internal::hash_field;
-use concur_core::{Corrupt, Ordering, ReplicaSet};
+use concur_base::helpers::hash_field;
+use concur_base::{Corrupt, Ordering, ReplicaSet};
 use concur_directory::{NewClusterPlanner, PlacementFallback, RestoredGroup, SavedPlacement};
 use concur_node::{
     GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, NodeMember, PendingPlacements, RegionRule,

@@ -1,7 +1,7 @@
 //! The residency rule of a restored namespace: the regions that its snapshot allows, unless the operator overrides them.
 
 use super::{OfflineError, RootPassword};
-use concur_core::{Remedy, ReplicaSet};
+use concur_base::{Remedy, ReplicaSet};
 use concur_node::{GroupOptions, NodeConfig, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

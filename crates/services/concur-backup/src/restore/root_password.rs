@@ -3,7 +3,7 @@
 
 use super::OfflineError;
 use bytes::Bytes;
-use concur_core::{ErrorMessage, Remedy};
+use concur_base::{ErrorMessage, Remedy};
 use concur_kv_service::auth::reproducible_hash;
 use std::fmt;
 use std::io::{self, BufRead};

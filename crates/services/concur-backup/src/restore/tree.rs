@@ -1,7 +1,7 @@
 //! Converts between a tree and its snapshot file, for imports and exports.
 
 use super::{OfflineError, group_id};
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_peers::{Configuration, FIRST_STRATEGIES};
 use concur_replica::{epoch_start_entries, machine_key, stored_key};
 use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter};

@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::error::AuthError;
 use super::jwt_keys::{parse_private_key, parse_public_key};
 use super::{TokenScope, token_digest};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_kv::{Account, AuthRevision};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};

@@ -38,7 +38,7 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use concur_tls::ClientName;
 
 use crate::handle::StoreHandle;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_node::handle::Level;
 use jwt::Jwt;
 pub use passwords::{PasswordHasher, compare_password, reproducible_hash};

@@ -125,7 +125,7 @@ fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthOptionsError> {
 }
 
 fn parse_ttl(text: &str) -> Option<Duration> {
-    concur_core::parse_go_duration(text).filter(|lifetime| !lifetime.is_zero())
+    concur_base::parse_go_duration(text).filter(|lifetime| !lifetime.is_zero())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! An earlier release records no copy, and the audit log of a restored cluster begins after the copy.
 
 use crate::StoreHandle;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{Directory, RECEIPT_LEVEL};
 use concur_node::{DirectoryHandle, GroupEntry};
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 
 use super::copy_records::CopyRecorder;
 use crate::{StoreHandle, StoreRequestError};
-use concur_core::{Epoch, GroupId, Wire};
+use concur_base::{Epoch, GroupId, Wire};
 use concur_directory::{AdminRequest, Command, Directory, ErasureRecord, ErasureReport, PurgeRecord};
 use concur_kv::Kv;
 use concur_kv::purge::{ErasureCommand, ErasureQueue, ErasureReply, PURGE_LEVEL, QueueStatus, QueuedErasure, Selection};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use concur_core::internal::prefix_end;
+use concur_base::helpers::prefix_end;
 
 use super::hub::WatcherKey;
 

@@ -2,7 +2,7 @@
 
 use super::consent::{Consent, Risk};
 use concur::apply::Plan;
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;

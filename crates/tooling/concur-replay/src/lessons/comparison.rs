@@ -4,7 +4,7 @@ use super::script::{Draft, LessonError, Script, WARM_UP, cluster_led_by_first, d
 use super::strategy::measure_write;
 use crate::format::{format_millis, join_list};
 use crate::page::table;
-use concur_core::{Level, Strategy};
+use concur_base::{Level, Strategy};
 use std::time::Duration;
 
 /// The replica that the partition isolates.

@@ -5,7 +5,7 @@ use crate::details::DetailsChange;
 use crate::explanations::{background_kinds, ballot_name, explanation};
 use crate::format::{format_millis, format_replicas, join_list, message_kind};
 use crate::page::Caption;
-use concur_core::{Ordering, Strategy};
+use concur_base::{Ordering, Strategy};
 use concur_simulator::{EntryView, MachineStatus, Observation, ObservationKind, ReplicaDetails};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

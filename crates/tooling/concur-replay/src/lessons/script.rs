@@ -8,7 +8,7 @@ use crate::explanations::{background_kinds, ballot_name};
 use crate::format::{format_millis, join_list};
 use crate::page::{Caption, Page, Panel, paragraph};
 use crate::window::Window;
-use concur_core::{Level, Strategy};
+use concur_base::{Level, Strategy};
 use concur_simulator::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use super::script::{
 };
 use crate::explanations::ballot_name;
 use crate::format::{format_millis, format_replicas, join_list};
-use concur_core::{CommitPath, Ordering, Strategy};
+use concur_base::{CommitPath, Ordering, Strategy};
 use concur_simulator::{Observation, ObservationKind, Schedule};
 use std::collections::BTreeSet;
 use std::time::Duration;

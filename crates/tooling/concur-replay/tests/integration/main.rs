@@ -3,7 +3,7 @@
 mod playground;
 
 use bytes::Bytes;
-use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Level, Strategy, Ticket, Time, Traits};
+use concur_base::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Level, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
 use concur_replay::{CustomScript, Lesson, Limits, Replay, Request, Step, course};
 use concur_simulations::{CheckMode, namespaces, tree};

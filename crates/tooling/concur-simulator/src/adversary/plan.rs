@@ -6,7 +6,7 @@
 use super::AdversaryOptions;
 use crate::core_cluster::{ClusterConfig, replica_id};
 use crate::schedule::generate_quorum_sizes;
-use concur_core::{Ordering, Pieces, QuorumRule, Rng, Shortcuts};
+use concur_base::{Ordering, Pieces, QuorumRule, Rng, Shortcuts};
 use concur_decision::DecisionMaking;
 
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use super::plan::{Crash, Milestone, Partition, Round, Suspicion, pick};
 use crate::cluster::trace::list_replicas;
 use crate::core_cluster::{Activity, Conditions, CoreCluster, ELECTION_TIMEOUT, MessageKind, SentMessage, nodes_of, replica_id};
-use concur_core::{AnyInput, Health, Phase, ReplicaSet, Rng};
+use concur_base::{AnyInput, Health, Phase, ReplicaSet, Rng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A round that misses its milestone ends after this many election timeouts, or this many steps per replica.

@@ -5,7 +5,7 @@ use crate::checkers::chains::ChainId;
 use crate::checkers::ledger::Violation;
 use crate::cluster::local_group::Requester;
 use crate::world::World;
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_replica::RequestId;
 
 impl World<'_> {

@@ -5,7 +5,7 @@
 
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
-use concur_core::{BatchId, Epoch, Instance, ReplicaId, Value};
+use concur_base::{BatchId, Epoch, Instance, ReplicaId, Value};
 use concur_replica::Decision;
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use crate::hash::{mix, mix_u64};
 use crate::kind::{Kind, Machine, Ordering};
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, KeyLocks, ReplyNeeds, StateMachine, StoredState, Wire};
+use concur_base::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, KeyLocks, ReplyNeeds, StateMachine, StoredState, Wire};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -174,7 +174,7 @@ impl StateMachine for InstrumentedMachine {
         self.inner.set_deadline_tolerance_ms(tolerance_ms);
     }
 
-    fn set_epoch_context(&mut self, context: concur_core::EpochContext) {
+    fn set_epoch_context(&mut self, context: concur_base::EpochContext) {
         self.inner.set_epoch_context(context);
     }
 

@@ -12,7 +12,7 @@ use crate::cluster::trace::list_replicas;
 use crate::fault::{Episode, Fault};
 use crate::world::stable_leader::StableLeader;
 use crate::world::{OrdinaryRun, World};
-use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Time};
+use concur_base::{Epoch, Phase, ReplicaId, ReplicaSet, Time};
 use std::time::Duration;
 
 /// The number of checks, at two per election timeout, after which a leader counts as established with its majority.

@@ -14,7 +14,7 @@ use crate::world::client::InflightRequest;
 use crate::world::events::Event;
 use crate::world::lease_holder::{LeaseHolder, LeaseRequest};
 use bytes::Bytes;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use concur_replica::{CommandOptions, Priority, Request};
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::checkers::chains::{ApplyRecord, Chain, ChainHistory, ChainId, QueryRe
 use crate::checkers::decisions::Decisions;
 use crate::kind::workload::OpId;
 use bytes::Bytes;
-use concur_core::{BatchId, Epoch, Instance, ReplicaId, Time, Wire};
+use concur_base::{BatchId, Epoch, Instance, ReplicaId, Time, Wire};
 use concur_peers::Configuration;
 use concur_replica::RequestId;
 use std::collections::{BTreeMap, BTreeSet};

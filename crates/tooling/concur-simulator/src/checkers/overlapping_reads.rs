@@ -10,7 +10,7 @@ use crate::kind::{OpId, Ordering};
 use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::Event;
-use concur_core::{Footprint, Rng};
+use concur_base::{Footprint, Rng};
 use concur_replica::{Consistency, Request};
 use std::time::Duration;
 

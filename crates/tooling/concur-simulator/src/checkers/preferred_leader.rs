@@ -6,7 +6,7 @@
 use crate::checkers::ledger::Violation;
 use crate::world::World;
 use crate::world::membership_history::{MembershipHistory, machine_name};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_peers::OPERATOR_CHANGE_LEVEL;
 
 /// The largest factor by which many short tenures extend the hold-down period.

@@ -8,7 +8,7 @@ use crate::cluster::START_TIME;
 use crate::kind::HistoryEntry;
 use crate::world::World;
 use crate::world::events::Event;
-use concur_core::{Level, ReplicaId};
+use concur_base::{Level, ReplicaId};
 use std::time::Duration;
 
 impl World<'_> {

@@ -1,6 +1,6 @@
 //! A machine's monotonic clock.
 
-use concur_core::Time;
+use concur_base::Time;
 
 /// A monotonic clock that may run fast or slow.
 #[derive(Debug, Clone, Copy, Default)]

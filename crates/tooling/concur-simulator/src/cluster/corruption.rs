@@ -144,7 +144,7 @@ fn is_padding(disk: &mut MemDisk, segment: u64, offset: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::GroupId;
+    use concur_base::GroupId;
     use concur_store::log::{Log, LogIdentity, LogOptions};
 
     #[test]

@@ -1,6 +1,6 @@
 //! `CpuAccount` charges a process for its steps, and pauses it once it has used its quota, as a container's CPU limit does.
 
-use concur_core::Time;
+use concur_base::Time;
 use concur_replica::Output;
 use std::time::Duration;
 

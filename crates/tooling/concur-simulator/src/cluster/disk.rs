@@ -8,7 +8,7 @@ use crate::cluster::local_group::{EngineJob, ReplicaDriver, StateEntries};
 use crate::cluster::node::{CrashPoint, LOW_TRAFFIC_CHECKPOINT_FACTOR, Node, Process, SilentWriteFault};
 use crate::cluster::trace::StorageEvent;
 use crate::cluster::{Cluster, Mode};
-use concur_core::{Pieces, StoredState, Ticket};
+use concur_base::{Pieces, StoredState, Ticket};
 use concur_replica::{Event as ReplicaEvent, MemberState, Output, Settings, ViewChunk, ViewRequest};
 use concur_store::log::{LogError, SECTOR_BYTES};
 use std::time::Duration;

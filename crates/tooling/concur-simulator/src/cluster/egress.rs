@@ -5,7 +5,7 @@
 
 use crate::cluster::fragment_queue::FragmentQueue;
 use bytes::Bytes;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use concur_network::{FRAGMENT_BYTES, LinkLoad};
 use concur_replica::OutgoingMessage;
 use std::collections::{BTreeMap, VecDeque};

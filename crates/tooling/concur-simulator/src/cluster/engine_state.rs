@@ -3,7 +3,7 @@
 //! About a quarter of all runs are of this type.
 
 use bytes::Bytes;
-use concur_core::{Corrupt, StoredState};
+use concur_base::{Corrupt, StoredState};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,7 +1,7 @@
 //! The events of a run, and their queue.
 
 use bytes::Bytes;
-use concur_core::{Health, ReplicaId, Time};
+use concur_base::{Health, ReplicaId, Time};
 use concur_peers::DiskReport;
 use slab::Slab;
 use std::cmp::Ordering;

@@ -5,7 +5,7 @@ use crate::cluster::events::MachineEvent;
 use crate::cluster::node::CrashPoint;
 use crate::cluster::{ActiveEpisode, Cluster, Mode};
 use crate::fault::{Episode, Fault};
-use concur_core::{Health, ReplicaId, ReplicaSet, Time};
+use concur_base::{Health, ReplicaId, ReplicaSet, Time};
 use concur_peers::FEATURE_LEVEL;
 use concur_replica::Event as ReplicaEvent;
 use concur_store::log::{MemDisk, WriteFault};

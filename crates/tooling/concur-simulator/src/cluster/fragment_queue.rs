@@ -1,7 +1,7 @@
 //! `FragmentQueue` is the node's real [`SendQueue`] for one connection, together with the receiver's reassembly of envelopes.
 
 use bytes::Bytes;
-use concur_core::Time;
+use concur_base::Time;
 use concur_network::{Fragment, LinkLoad, SendQueue};
 use concur_replica::OutgoingMessage;
 

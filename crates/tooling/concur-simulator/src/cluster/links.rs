@@ -2,7 +2,7 @@
 
 use crate::fault::{Episode, Fault};
 use crate::schedule::Network;
-use concur_core::{ReplicaId, ReplicaSet, Rng};
+use concur_base::{ReplicaId, ReplicaSet, Rng};
 use std::time::Duration;
 
 /// The state of all links.

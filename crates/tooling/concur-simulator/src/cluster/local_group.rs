@@ -4,7 +4,7 @@ use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::AcknowledgedWrite;
 use crate::cluster::engine_state::EngineState;
 use bytes::Bytes;
-use concur_core::{Change, Epoch, Frontier, GroupId, ReplicaId, ReplicaSet, Ticket, Time};
+use concur_base::{Change, Epoch, Frontier, GroupId, ReplicaId, ReplicaSet, Ticket, Time};
 use concur_peers::Configuration;
 use concur_replica::{Consistency, Event, MeasuredSkip, Output, Replica, Request, RequestId, SnapshotCollector};
 use std::cell::OnceCell;

@@ -6,7 +6,7 @@ use crate::cluster::local_group::group_index;
 use crate::cluster::node::node_name;
 use crate::cluster::{Cluster, Mode};
 use crate::fault::Fault;
-use concur_core::Health;
+use concur_base::Health;
 use concur_network::Envelope;
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage};
 

@@ -8,7 +8,7 @@ use crate::cluster::local_group::{EngineJob, LocalGroup, ReplicaDriver, StateEnt
 use crate::cluster::resource_monitor::ResourceMonitor;
 use crate::fault::Fault;
 use bytes::Bytes;
-use concur_core::{Epoch, Frontier, GroupId, Time};
+use concur_base::{Epoch, Frontier, GroupId, Time};
 use concur_peers::{DiskRecord, DiskReport, Member, Role};
 use concur_replica::{MemberState, Replica};
 use concur_store::log::{Log, MemDisk};

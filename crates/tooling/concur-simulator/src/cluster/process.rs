@@ -9,7 +9,7 @@ use crate::cluster::node::{Process, node_name};
 use crate::cluster::{Cluster, Mode};
 use crate::fault::Fault;
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, GroupId, ReplicaId, Rng, Time};
+use concur_base::{BootCount, Config, Corrupt, GroupId, ReplicaId, Rng, Time};
 use concur_replica::{MemberState, Output, RecoveredState, Replica, Settings, read_replica_entries};
 use concur_store::log::{Log, LogError, LogIdentity, LogOptions, MemDisk};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::events::MachineEvent;
 use crate::cluster::local_group::ReplicaDriver;
 use crate::cluster::{Cluster, Mode};
-use concur_core::{Phase, ReplicaSet, Time};
+use concur_base::{Phase, ReplicaSet, Time};
 use concur_network::{Body, Envelope, SleepMessage};
 use concur_replica::{Consistency, Event, Output, RequestId};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::kind::OpId;
 use crate::observation::{MachineStatus, Observation, ReplicaDetails, ReplicaView};
 use bytes::Bytes;
-use concur_core::BatchId;
+use concur_base::BatchId;
 use std::collections::BTreeMap;
 
 /// Identifies a request by its group, its client and its attempt.

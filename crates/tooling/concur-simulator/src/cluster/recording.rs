@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Mode, START_TIME};
 use crate::kind::OpId;
 use crate::observation::{EntryView, MachineStatus, Observation, ObservationKind, ReplicaDetails, ReplicaView};
 use bytes::Bytes;
-use concur_core::{BatchId, UncommittedEntry, Value};
+use concur_base::{BatchId, UncommittedEntry, Value};
 use concur_network::{Body, Envelope};
 use concur_replica::{Output, Refused};
 use std::time::Duration;

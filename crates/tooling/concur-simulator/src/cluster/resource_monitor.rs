@@ -1,6 +1,6 @@
 //! `ResourceMonitor` decides, like a real driver, when to report a process's links and disk to its replica.
 
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_network::LinkLoad;
 use concur_replica::ResourceLoad;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::events::MachineEvent;
 use crate::cluster::node::{Node, Process};
 use crate::cluster::{Cluster, Mode};
-use concur_core::Pieces;
+use concur_base::Pieces;
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage, Output};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ mod excerpt;
 pub(crate) use abbreviation::abbreviate;
 pub(crate) use excerpt::LINE_CHARS_MAX;
 
-use concur_core::{ReplicaId, ReplicaSet, Time, TraceEvent, TraceEventKind};
+use concur_base::{ReplicaId, ReplicaSet, Time, TraceEvent, TraceEventKind};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;

@@ -3,7 +3,7 @@
 use crate::checkers::decisions::describe_value;
 use crate::cluster::{Cluster, Mode};
 use bytes::Bytes;
-use concur_core::{Epoch, ReplicaId, TraceEvent, TraceEventKind};
+use concur_base::{Epoch, ReplicaId, TraceEvent, TraceEventKind};
 use concur_replica::Output;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {

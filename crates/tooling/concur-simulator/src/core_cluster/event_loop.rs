@@ -3,7 +3,7 @@
 use super::{CoreCluster, ELECTION_TIMEOUT, Event, HeldMessage, MessageKind, SentMessage, TRANSFER_DELAY, nodes_of, replica_id};
 use crate::cluster::trace::StorageEvent;
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     AnyEffect, AnyInput, BatchId, Floor, Frontier, Instance, LaneId, Ordering, Refusal, ReplicaId, ReplicaSet, TraceEventKind, Value,
 };
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! The faults that a test injects into a [`CoreCluster`]. Each is allowed by the contract of [`Protocol`](concur_core::Protocol).
+//! The faults that a test injects into a [`CoreCluster`]. Each is allowed by the contract of [`Protocol`](concur_base::Protocol).
 
 use super::{CoreCluster, Event, Node, nodes_of, replica_id};
-use concur_core::{ModelDisk, ReplicaSet, Time};
+use concur_base::{ModelDisk, ReplicaSet, Time};
 use std::time::Duration;
 
 /// The state of the links, disks and clocks.

@@ -4,7 +4,7 @@ use super::{ClusterConfig, CoreCluster, Node, count_records, replica_id};
 use crate::cluster::trace::StorageEvent;
 use crate::panic_guard::raise;
 use bytes::Bytes;
-use concur_core::{AnyBoot, AnyEffect, AnyProtocol, BootCount, ModelDisk, ReplicaSet, Rng, StartContext};
+use concur_base::{AnyBoot, AnyEffect, AnyProtocol, BootCount, ModelDisk, ReplicaSet, Rng, StartContext};
 use std::sync::Arc;
 
 /// The records from which a copy of a core is recovered.

@@ -10,7 +10,7 @@ use super::{Chains, CoreCluster, replica_id};
 use crate::checkers::decisions::{depends_on, describe_value};
 use crate::panic_guard::raise;
 use bytes::Bytes;
-use concur_core::{Batch, BatchId, Frontier, Inspection, Instance, Ordering, Phase, ReadId, TraceEventKind, Value};
+use concur_base::{Batch, BatchId, Frontier, Inspection, Instance, Ordering, Phase, ReadId, TraceEventKind, Value};
 use std::collections::BTreeMap;
 
 /// The history that all replicas must match.

@@ -11,7 +11,7 @@ use crate::panic_guard::raise;
 use crate::schedule::{Client, Network, Operation, OperationKind, Options, Schedule};
 use crate::store::{Ordering, StoreKind};
 use crate::world::World;
-use concur_core::{Ordering as Order, Protocol, ReplicaId, ReplicaSet};
+use concur_base::{Ordering as Order, Protocol, ReplicaId, ReplicaSet};
 use std::time::Duration;
 
 const CLIENT_COUNT: u32 = 4;

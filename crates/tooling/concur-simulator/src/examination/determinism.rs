@@ -6,7 +6,7 @@ use crate::cluster::trace::Trace;
 use crate::diagnosis::Diagnosis;
 use crate::run::run_traced;
 use crate::schedule::Schedule;
-use concur_core::Protocol;
+use concur_base::Protocol;
 
 /// The number of adversarial schedules that run twice. Their traces are complete, so they show where a difference begins.
 const SCHEDULE_COUNT: u64 = 4;

@@ -18,7 +18,7 @@ use crate::panic_guard::{catch_panic, own_assertion_text};
 use crate::report::Report;
 use crate::schedule::{Options, Schedule};
 use crate::sweep::{Sweep, SweepConfig, sweep};
-use concur_core::{Protocol, QuorumSystem};
+use concur_base::{Protocol, QuorumSystem};
 use std::marker::PhantomData;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::ConformanceSuite;
 use super::wire::exercise;
 use crate::core_cluster::{ClusterConfig, CoreCluster, ELECTION_TIMEOUT};
 use crate::panic_guard::raise;
-use concur_core::{Inspection, Protocol, Strategy};
+use concur_base::{Inspection, Protocol, Strategy};
 use std::time::Duration;
 
 /// The number of seeds for each group size and set of failed replicas.

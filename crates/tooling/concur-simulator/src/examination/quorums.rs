@@ -1,7 +1,7 @@
 //! Checks a protocol's quorums exhaustively for one to nine voters.
 
 use super::ConformanceSuite;
-use concur_core::{Phase, Protocol, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{Phase, Protocol, QuorumSystem, ReplicaId, ReplicaSet};
 
 impl<P: Protocol> ConformanceSuite<P> {
     /// Checks for 1 to 9 voters that:

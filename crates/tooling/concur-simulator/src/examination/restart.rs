@@ -4,7 +4,7 @@ use super::ConformanceSuite;
 use crate::cluster::trace::list_replicas;
 use crate::core_cluster::{ClusterConfig, Conditions, CoreCluster, RecoverySource, SurvivingState, replica_id};
 use crate::panic_guard::{catch_panic, raise};
-use concur_core::{Protocol, ReplicaSet, Rng, Strategy};
+use concur_base::{Protocol, ReplicaSet, Rng, Strategy};
 
 /// The number of steps in a run. The test checks after each.
 const STEP_COUNT: usize = 1_000;

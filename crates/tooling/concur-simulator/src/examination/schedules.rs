@@ -2,7 +2,7 @@
 
 use super::ConformanceSuite;
 use crate::adversary::AdversaryOptions;
-use concur_core::{Protocol, Strategy};
+use concur_base::{Protocol, Strategy};
 
 impl<P: Protocol> ConformanceSuite<P> {
     /// Checks agreement, validity, reads and ballots in schedules whose faults are aimed at the protocol's milestones. After each schedule

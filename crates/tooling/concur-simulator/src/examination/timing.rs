@@ -2,7 +2,7 @@
 
 use super::{ConformanceSuite, LoneWrite};
 use crate::latency::{PUBLISHED_TOPOLOGIES, Topology, measure_simultaneous, quorums, trace_single_write};
-use concur_core::{CommitPath, IdleWrite, Phase, Protocol, QuorumSystem, Strategy};
+use concur_base::{CommitPath, IdleWrite, Phase, Protocol, QuorumSystem, Strategy};
 use std::time::Duration;
 
 impl<P: Protocol> ConformanceSuite<P> {
@@ -64,7 +64,7 @@ fn with_shortest_paths(topology: &Topology) -> Topology {
     Topology { sites: topology.sites.clone(), rtt }
 }
 
-/// Checks an uncontended write's latency against the bounds of [`Traits::delay`](concur_core::Traits).
+/// Checks an uncontended write's latency against the bounds of [`Traits::delay`](concur_base::Traits).
 fn check_latency_bounds<P: Protocol>(latency: Duration, topology: &Topology, quorums: &QuorumSystem, write: LoneWrite) {
     let delay = P::TRAITS.delay;
     assert!(

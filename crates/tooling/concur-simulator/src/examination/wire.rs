@@ -4,7 +4,7 @@ use super::ConformanceSuite;
 use crate::core_cluster::{ClusterConfig, Conditions, CoreCluster, replica_id};
 use crate::panic_guard::{catch_panic, raise};
 use bytes::Bytes;
-use concur_core::{AnyBoot, AnyEffect, AnyInput, BootCount, Epoch, Mark, Protocol, ReplicaId, Rng, StartContext, Strategy, Time, Wire};
+use concur_base::{AnyBoot, AnyEffect, AnyInput, BootCount, Epoch, Mark, Protocol, ReplicaId, Rng, StartContext, Strategy, Time, Wire};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

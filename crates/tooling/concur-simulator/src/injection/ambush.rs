@@ -9,7 +9,7 @@ use crate::fault::split_episode;
 use crate::hash::mix_u64;
 use crate::world::World;
 use crate::world::events::Event;
-use concur_core::{ReplicaId, ReplicaSet, Rng};
+use concur_base::{ReplicaId, ReplicaSet, Rng};
 use std::time::Duration;
 
 /// The most ambushes of a run, so that its reconfigurations also finish while faults are active.

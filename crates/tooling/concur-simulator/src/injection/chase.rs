@@ -13,7 +13,7 @@ use crate::fault::{Episode, split_episode};
 use crate::world::World;
 use crate::world::chase::{Chase, Strike};
 use crate::world::events::Event;
-use concur_core::{Epoch, Health, ReplicaId, ReplicaSet};
+use concur_base::{Epoch, Health, ReplicaId, ReplicaSet};
 use concur_replica::{MemberState, Status};
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use crate::fault::{Episode, Fault, is_targeted, split_episode};
 use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use concur_core::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
+use concur_base::{Epoch, Health, ReplicaId, ReplicaSet, Rng};
 use concur_peers::{Change, Configuration, DiskReport, Role};
 use concur_replica::MemberState;
 use std::ops::RangeInclusive;

@@ -5,7 +5,7 @@ use crate::checkers::ledger::{AppliedCommand, Ledger};
 use crate::kind::workload::OpId;
 use crate::schedule::Operation;
 use bytes::Bytes;
-use concur_core::{Level, ReplicaId, Time};
+use concur_base::{Level, ReplicaId, Time};
 
 /// The complete history of one group.
 ///

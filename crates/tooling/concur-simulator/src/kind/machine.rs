@@ -1,6 +1,6 @@
 //! `Machine` is a state machine behind a trait object.
 
-use concur_core::{Corrupt, StateMachine, StoredState};
+use concur_base::{Corrupt, StateMachine, StoredState};
 use std::any::Any;
 use std::sync::Arc;
 

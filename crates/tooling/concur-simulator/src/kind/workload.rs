@@ -2,7 +2,7 @@
 
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
-use concur_core::{Footprint, Rng};
+use concur_base::{Footprint, Rng};
 
 /// Encodes the operations of one client, and reads its replies.
 ///
@@ -24,7 +24,7 @@ pub trait Workload {
 /// An encoded read.
 #[derive(Debug, Clone)]
 pub struct ReadQuery {
-    /// The argument of [`StateMachine::query`](concur_core::StateMachine::query).
+    /// The argument of [`StateMachine::query`](concur_base::StateMachine::query).
     pub query: Bytes,
     /// The keys that it reads.
     pub footprint: Footprint,

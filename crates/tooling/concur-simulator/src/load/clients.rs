@@ -3,7 +3,7 @@
 use crate::load::model::{Keys, Load};
 use crate::load::node::ResourceState;
 use bytes::Bytes;
-use concur_core::{Consistency, Footprint, Rng, Time, Wire};
+use concur_base::{Consistency, Footprint, Rng, Time, Wire};
 use concur_kv::{Command, Put, Query, RangeQuery};
 use concur_replica::Request;
 use std::time::Duration;

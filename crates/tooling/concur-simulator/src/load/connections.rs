@@ -5,7 +5,7 @@
 
 use crate::load::node::Connection;
 use crate::load::simulation::{Event, Simulation};
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_network::FRAGMENT_BYTES;
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The costs of a measured machine: their file format, and how they are fitted to the results of `concur bench`.
 
 use crate::load::{Clients, Cost, Keys, Load, LoadError, LoadResult, run};
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_kv::Ordering;
 use std::fmt;
 use std::time::Duration;

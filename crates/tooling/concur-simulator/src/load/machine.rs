@@ -1,6 +1,6 @@
 //! The machine resources that replicas wait for: CPUs, a disk and a network card.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The inputs and results of a load simulation, as plain data.
 
-use concur_core::{Level, Strategy};
+use concur_base::{Level, Strategy};
 use concur_kv::Ordering;
 use std::time::Duration;
 
@@ -255,7 +255,7 @@ pub struct LoadError {
     pub what: String,
 }
 
-concur_core::debug_as_display!(LoadError);
+concur_base::debug_as_display!(LoadError);
 
 impl LoadError {
     pub(super) fn new(what: impl Into<String>) -> Self {

@@ -5,7 +5,7 @@ use crate::cluster::resource_monitor::ResourceMonitor;
 use crate::load::model::{Cost, Load};
 use crate::load::store::CountingStore;
 use bytes::Bytes;
-use concur_core::{BootCount, Change, Config, Epoch, Frontier, GroupId, Ordering, ReplicaId, ReplicaSet, Rng, Ticket, Time};
+use concur_base::{BootCount, Change, Config, Epoch, Frontier, GroupId, Ordering, ReplicaId, ReplicaSet, Rng, Ticket, Time};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::{Event, Output, RecoveredState, Replica, Settings, SnapshotCollector, ViewChunk, WriteBatch};

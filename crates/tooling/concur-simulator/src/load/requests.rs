@@ -5,7 +5,7 @@ use crate::load::clients::Operation;
 use crate::load::model::{Answer, LoadFault};
 use crate::load::node::ResourceState;
 use crate::load::simulation::{Event, Simulation};
-use concur_core::Time;
+use concur_base::Time;
 use concur_replica::{Event as ReplicaEvent, Refused, Reply, RequestId};
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::load::model::{Load, LoadError, LoadFault, LoadResult};
 use crate::load::node::Node;
 use crate::load::validation::validate;
 use bytes::Bytes;
-use concur_core::{Rng, Time};
+use concur_base::{Rng, Time};
 use concur_peers::Configuration;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::load::model::{LoadFault, MessageRecord};
 use crate::load::node::{GROUP, Node, Process, ResourceState, replica_settings, wall_ms};
 use crate::load::simulation::{Event, Simulation};
 use bytes::Bytes;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use concur_network::{Body, Envelope};
 use concur_replica::{Event as ReplicaEvent, Output, ViewRequest};
 use std::time::Duration;

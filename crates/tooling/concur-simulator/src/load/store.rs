@@ -1,7 +1,7 @@
 //! The state machine of a load simulation: the real store, with a counter of applied commands.
 
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
 use concur_kv::{Config, Kv, Ordering};
 
 pub(super) struct CountingStore {

@@ -1,7 +1,7 @@
 //! `Notation` prints a machine's values in the messages of failed checks.
 
 use bytes::Bytes;
-use concur_core::StateMachine;
+use concur_base::StateMachine;
 use concur_typed::{describe_reply, describe_stored_key, describe_stored_value, describe_value};
 
 #[derive(Clone, Copy, Hash)]

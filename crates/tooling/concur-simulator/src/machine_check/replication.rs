@@ -12,7 +12,7 @@ use crate::schedule::{Group, Operation, OperationKind, Options};
 use crate::shrink::ShrinkBudget;
 use crate::simulator::Simulator;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
 use std::cell::RefCell;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::notation::Notation;
 use crate::checkers::ledger::Violation;
 use crate::panic_guard::ignore_panics;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, ReplyNeeds, StateMachine, StoredState};
+use concur_base::{ApplyContext, ApplyStep, Change, Corrupt, ReplyNeeds, StateMachine, StoredState};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 use super::rules::{Rules, Step};
 use super::{MachineFailure, warn};
 use bytes::Bytes;
-use concur_core::StateMachine;
-use concur_core::internal::fnv1a;
+use concur_base::StateMachine;
+use concur_base::helpers::fnv1a;
 use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Command, Stdio};

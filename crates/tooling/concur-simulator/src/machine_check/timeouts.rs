@@ -6,7 +6,7 @@
 use super::rules::{Action, Rules, Step};
 use crate::checkers::ledger::Violation;
 use crate::panic_guard::forbid_panics;
-use concur_core::{DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Rng, StateMachine};
+use concur_base::{DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Rng, StateMachine};
 use std::time::Duration;
 
 const FIRST_WAIT_MS: u64 = 4000;

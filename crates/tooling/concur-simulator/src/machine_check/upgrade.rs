@@ -7,7 +7,7 @@ use super::{MachineCheck, MachineFailure, check_rounds, check_sequences, make_up
 use crate::checkers::ledger::Violation;
 use crate::panic_guard::{catch_panic, ignore_panics};
 use bytes::Bytes;
-use concur_core::{Rng, StateMachine};
+use concur_base::{Rng, StateMachine};
 use concur_typed::{Machine, Rejection, Typed, decode_reply, encode_command, reencode_reply};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};

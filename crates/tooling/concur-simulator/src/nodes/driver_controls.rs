@@ -3,7 +3,7 @@
 //! The simulated engine and thread never need them, so some runs set them at random until the faults are healed.
 
 use crate::world::World;
-use concur_core::Rng;
+use concur_base::Rng;
 
 /// The probability that a control is set during one election timeout.
 const CONTROLS_PER_MILLION: u32 = 150_000;

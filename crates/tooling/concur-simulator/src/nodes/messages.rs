@@ -4,7 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::events::{InflightMessage, MachineEvent};
 use crate::world::World;
 use bytes::Bytes;
-use concur_core::ReplicaId;
+use concur_base::ReplicaId;
 use concur_network::Envelope;
 use concur_peers::FEATURE_LEVEL;
 use concur_replica::Event as ReplicaEvent;

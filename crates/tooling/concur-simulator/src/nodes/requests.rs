@@ -8,7 +8,7 @@ use crate::world::World;
 use crate::world::client::InflightRequest;
 use crate::world::events::Event;
 use crate::world::group::Group;
-use concur_core::{Frontier, ReplicaId, Time};
+use concur_base::{Frontier, ReplicaId, Time};
 use concur_replica::{CommandOptions, Consistency, Event as ReplicaEvent, Priority, Refused, Reply, Request, RequestId};
 
 impl World<'_> {
@@ -74,7 +74,7 @@ impl World<'_> {
         let applied_frontier = driver.replica.mark().frontier;
         let result = match (result, query) {
             (Ok(reply), Some(query)) => {
-                let body = concur_core::StateMachine::query(driver.replica.machine(), &query);
+                let body = concur_base::StateMachine::query(driver.replica.machine(), &query);
                 driver.replica.machine().take_records(&mut self.run.machine_records);
                 for query_record in self.run.machine_records.queries.drain(..) {
                     self.run.groups[group].ledger.record_served_query(query_record);

@@ -4,7 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::world::World;
 use crate::world::events::Event;
 use crate::world::overload_state::{BULK_BYTES_MIN, transfer_time};
-use concur_core::Health;
+use concur_base::Health;
 use concur_network::{Body, Envelope};
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage, Output};
 use std::time::Duration;

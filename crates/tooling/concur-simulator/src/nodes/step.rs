@@ -2,7 +2,7 @@
 
 use crate::checkers::ledger::Violation;
 use crate::world::World;
-use concur_core::{Epoch, Ordering, Phase, ReplicaId};
+use concur_base::{Epoch, Ordering, Phase, ReplicaId};
 use concur_replica::{MemberState, Output, Settings};
 
 impl World<'_> {

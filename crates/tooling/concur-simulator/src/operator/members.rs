@@ -7,7 +7,7 @@ use crate::world::World;
 use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::membership_history::change_coverage_names;
-use concur_core::{Health, ReplicaId};
+use concur_base::{Health, ReplicaId};
 use concur_peers::{Change, Configuration, Member, Role};
 use std::sync::Arc;
 use std::time::Duration;

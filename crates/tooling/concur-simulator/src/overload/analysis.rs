@@ -9,7 +9,7 @@ use crate::overload::measurements::Measurements;
 use crate::overload::schedule::Flood;
 use crate::world::World;
 use crate::world::overload_state::{OpenLoopRequest, Purpose, Usage};
-use concur_core::Time;
+use concur_base::Time;
 use std::ops::Range;
 use std::time::Duration;
 

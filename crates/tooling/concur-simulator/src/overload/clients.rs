@@ -10,7 +10,7 @@ use crate::world::client::InflightRequest;
 use crate::world::events::{Event, OverloadEvent};
 use crate::world::overload_state::{OpenLoopRequest, Purpose};
 use bytes::Bytes;
-use concur_core::{Level, ReplicaId};
+use concur_base::{Level, ReplicaId};
 use concur_replica::{Consistency, Refused, Reply, Request};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use crate::kind::Ordering;
 use crate::overload::schedule::{ClosedLoop, DISTURBANCE_START, Degradation, Flood, OverloadSchedule, Scope};
 use crate::schedule::{NON_EXPIRING_SESSION_TTL, Options, Schedule};
-use concur_core::{Rng, Strategy};
+use concur_base::{Rng, Strategy};
 use concur_network::Fanout;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::overload::schedule::{DISTURBANCE_START, PLANNED_LOAD_START};
 use crate::world::World;
 use crate::world::events::{Event, OverloadEvent};
 use crate::world::overload_state::{Purpose, Usage};
-use concur_core::Time;
+use concur_base::Time;
 use std::time::Duration;
 
 /// The planned writes are spread over this period, and complete before the disturbance.

@@ -1,6 +1,6 @@
 //! Parses the steps of a scenario.
 
-use concur_core::{Instance, LaneId, ReplicaId, ReplicaSet};
+use concur_base::{Instance, LaneId, ReplicaId, ReplicaSet};
 use std::time::Duration;
 
 /// One step of a scenario.
@@ -206,7 +206,7 @@ fn parse_selector(words: &[&str]) -> Result<ReplicaSelector, String> {
 }
 
 fn parse_replica(word: &str) -> Option<ReplicaId> {
-    word.strip_prefix('r')?.parse().ok().filter(|n| *n < concur_core::REPLICAS_MAX as u8).map(ReplicaId)
+    word.strip_prefix('r')?.parse().ok().filter(|n| *n < concur_base::REPLICAS_MAX as u8).map(ReplicaId)
 }
 
 fn parse_instance(word: &str) -> Option<Instance> {
@@ -215,7 +215,7 @@ fn parse_instance(word: &str) -> Option<Instance> {
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    concur_core::parse_duration(text).ok_or_else(|| format!("`{text}` is not a duration; write one as `2 s` or `500 ms`"))
+    concur_base::parse_duration(text).ok_or_else(|| format!("`{text}` is not a duration; write one as `2 s` or `500 ms`"))
 }
 
 #[cfg(test)]

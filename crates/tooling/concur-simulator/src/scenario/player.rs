@@ -2,7 +2,7 @@
 
 use super::parser::{Expectation, MessageFilter, ReplicaSelector, Step};
 use bytes::Bytes;
-use concur_core::{
+use concur_base::{
     AnyBoot, AnyEffect, AnyInput, AnyProtocol, Batch, BatchId, BootCount, Config, Epoch, Footprint, GroupId, Health, Instance, Mark,
     ModelDisk, Ordering, ReadId, ReconfigEntry, ReplicaId, ReplicaSet, Rng, StartContext, Strategy, Time, Value,
 };

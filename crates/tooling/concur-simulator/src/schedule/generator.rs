@@ -8,7 +8,7 @@ use crate::schedule::{
     Client, Group, NON_EXPIRING_SESSION_TTL, Network, Operation, OperationKind, Options, Schedule, Tuning, accepts_custom_quorums,
 };
 use crate::simulator::Simulator;
-use concur_core::{Family, Phase, Pieces, ReplicaId, ReplicaSet, Rng, Strategy};
+use concur_base::{Family, Phase, Pieces, ReplicaId, ReplicaSet, Rng, Strategy};
 use concur_decision::DecisionMaking;
 use concur_network::Fanout;
 use std::time::Duration;

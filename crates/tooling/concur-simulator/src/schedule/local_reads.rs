@@ -4,7 +4,7 @@ use super::Schedule;
 use super::generator::generate_episode;
 use crate::fault::{Episode, Fault};
 use crate::plan::{ChangeKind, ChangeRecipient, PlannedChange};
-use concur_core::{ReplicaSet, Rng};
+use concur_base::{ReplicaSet, Rng};
 use concur_peers::{LOCAL_READS_LEVEL, LOCAL_READS_MS_MAX};
 use std::ops::Range;
 use std::time::Duration;

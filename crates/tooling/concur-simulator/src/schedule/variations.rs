@@ -4,7 +4,7 @@
 
 use super::Schedule;
 use crate::store::Ordering;
-use concur_core::Rng;
+use concur_base::Rng;
 
 /// The conformance suite and many tests sweep a few seeds from a multiple of this number.
 const SEED_BLOCK: u64 = 1_000_000;

@@ -4,7 +4,7 @@ use super::{Counterexample, SearchCase, SearchReport};
 use crate::checkers::decisions::describe_value;
 use crate::cluster::trace::{abbreviate, list_replicas};
 use crate::panic_guard::{catch_panic, raise};
-use concur_core::{
+use concur_base::{
     Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Health, Input, Instance, Mark, Order, Phase, Protocol, ReadId,
     ReplicaId, ReplicaSet, Rng, Shortcuts, Ticket, Time, Value, Wire,
 };

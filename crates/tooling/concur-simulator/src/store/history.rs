@@ -18,7 +18,7 @@ use crate::kind::{ChainId, History, HistoryEntry};
 use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Level, ReplicaId, StateMachine, Wire};
+use concur_base::{ApplyContext, Level, ReplicaId, StateMachine, Wire};
 use concur_kv::{Answer, Config, Kv, Ordering, Reply, Revision};
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use crate::kind::HistoryEntry;
 use crate::outcome::Verdict;
 use crate::schedule::{Group, OperationKind};
 use bytes::Bytes;
-use concur_core::{Level, Time, Wire};
+use concur_base::{Level, Time, Wire};
 use concur_kv::{Answer, KeyValue, OpReply, Reply};
 use std::collections::BTreeSet;
 

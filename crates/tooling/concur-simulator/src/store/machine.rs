@@ -4,7 +4,7 @@
 use crate::hash::mix;
 use crate::kind::Machine;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, StoredState};
+use concur_base::{ApplyContext, Change, Corrupt, Footprint, StateMachine, StoredState};
 use concur_kv::{Config, Kv, Ordering, Query, Record, Revision};
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -19,7 +19,7 @@ use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, Operation
 use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::Rng;
+use concur_base::Rng;
 use machine::CheckedStore;
 use watch::WatchChecker;
 use workload::StoreWorkload;

@@ -12,7 +12,7 @@
 use super::history::ChainPosition;
 use crate::checkers::ledger::Violation;
 use crate::kind::{ChainId, ClientHistory, History, HistoryEntry, OpId};
-use concur_core::{Level, Time};
+use concur_base::{Level, Time};
 use std::collections::BTreeMap;
 
 /// The positions of the operations that got a reply or were applied.

@@ -4,7 +4,7 @@
 use crate::kind::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
 use crate::schedule::{CLIENTS_MAX, Operation, OperationKind};
 use bytes::Bytes;
-use concur_core::{Footprint, Rng, Span, Wire};
+use concur_base::{Footprint, Rng, Span, Wire};
 use concur_kv::{
     Answer, Command, Compare, DeleteRange, LeaseId, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, Target, Txn,
 };

@@ -1,6 +1,6 @@
 //! The state of the `chase` fault, which isolates (*strikes*) a node that has just made a rare transition.
 
-use concur_core::{Epoch, Time};
+use concur_base::{Epoch, Time};
 use std::collections::BTreeMap;
 
 /// The state of the chase.

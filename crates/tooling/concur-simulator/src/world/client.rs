@@ -5,7 +5,7 @@ use crate::kind::{HistoryEntry, OpId, Workload};
 use crate::schedule;
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
-use concur_core::{Level, ReadToken, ReplicaId, SessionId, Time};
+use concur_base::{Level, ReadToken, ReplicaId, SessionId, Time};
 use concur_replica::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;

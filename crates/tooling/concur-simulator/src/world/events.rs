@@ -6,7 +6,7 @@ use crate::hash::{mix, mix_u64};
 use crate::world::chase::Strike;
 use crate::world::client::InflightRequest;
 use crate::world::overload_state::Purpose;
-use concur_core::{Frontier, ReplicaId, ReplicaSet};
+use concur_base::{Frontier, ReplicaId, ReplicaSet};
 use concur_replica::{Refused, Reply};
 
 /// A scheduled event. `boot` is the node's boot count when the event was scheduled; the event is ignored if that process has ended.

@@ -8,7 +8,7 @@ use crate::world::client::Client;
 use crate::world::membership_history::MembershipHistory;
 use crate::world::operator::Operator;
 use crate::world::stable_leader::StableLeader;
-use concur_core::{ReplicaId, Time};
+use concur_base::{ReplicaId, Time};
 use std::collections::BTreeMap;
 
 /// The state of a group that is independent of any one machine.

@@ -1,7 +1,7 @@
 //! The state of the client that holds and renews a lease in some ordinary runs.
 
 use crate::store::LeaseId;
-use concur_core::{Rng, Time};
+use concur_base::{Rng, Time};
 use std::time::Duration;
 
 pub(crate) struct LeaseHolder {

@@ -7,7 +7,7 @@
 use crate::checkers::ledger::{Ledger, Violation};
 use crate::cluster::node::initial_incarnation;
 use crate::schedule::{Group, Schedule};
-use concur_core::{Epoch, Phase, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{Epoch, Phase, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The state of a group's operator.
 
-use concur_core::{Epoch, Time};
+use concur_base::{Epoch, Time};
 use std::collections::BTreeMap;
 
 /// An operator's requests and their progress.

@@ -5,7 +5,7 @@ use crate::overload::measurements::Measurements;
 use crate::overload::schedule::{Degradation, OverloadSchedule, Scope};
 use crate::store::LeaseId;
 use bytes::Bytes;
-use concur_core::{Rng, Time};
+use concur_base::{Rng, Time};
 use concur_replica::{ClientId, CommandOptions, Priority};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `StableLeader` tracks a leader that has stayed connected to a majority.
 
-use concur_core::{Epoch, ReplicaId, ReplicaSet};
+use concur_base::{Epoch, ReplicaId, ReplicaSet};
 
 /// A leader with a majority. Nodes are identified by their machine numbers.
 #[derive(Debug)]

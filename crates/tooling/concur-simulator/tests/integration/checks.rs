@@ -1,7 +1,7 @@
 //! The assertions that the tests make on a search. The limits are chosen so that a search terminates, and a truncated search is reported.
 //! Random walks cover larger cases. Cases whose disks drop one kind of record confirm that the search detects bugs.
 
-use concur_core::{Protocol, ReplicaId};
+use concur_base::{Protocol, ReplicaId};
 use concur_simulator::search::{SearchCase, SearchReport, random_walks, search};
 
 pub(crate) trait SearchChecks {
@@ -60,5 +60,5 @@ fn search_and_print<P: Protocol>(case: SearchCase<P>, name: &str, states_max: us
 /// keep the tests fast. An overnight run with `EXPLORE_STATES_MAX=20000000` covers nearly everything.
 pub(crate) fn state_budget() -> usize {
     let override_max = std::env::var("EXPLORE_STATES_MAX").ok().and_then(|max| max.parse().ok());
-    override_max.unwrap_or(if concur_core::internal::ARE_INVARIANTS_CHECKED { 8_000 } else { 200_000 })
+    override_max.unwrap_or(if concur_base::helpers::ARE_INVARIANTS_CHECKED { 8_000 } else { 200_000 })
 }

@@ -2,7 +2,7 @@
 //! and any suspicion may be wrong.
 
 use super::checks::{SearchChecks, state_budget};
-use concur_core::{ReplicaId, Value};
+use concur_base::{ReplicaId, Value};
 use concur_decision::epaxos::{EPaxos, Message, Record};
 use concur_simulator::search::{SearchCase, reconfig_submission, write_submission};
 

@@ -2,7 +2,7 @@
 //! suspects it is elected with a higher ballot.
 
 use super::checks::{SearchChecks, state_budget};
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_decision::fastpaxos::{FastPaxos, Message, Record};
 use concur_decision::slots::CatchUp;
 use concur_simulator::search::{SearchCase, reconfig_submission, write_submission};

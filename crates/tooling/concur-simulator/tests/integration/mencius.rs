@@ -2,7 +2,7 @@
 //! is alive.
 
 use super::checks::{SearchChecks, state_budget};
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_decision::mencius::{Mencius, Message, Record};
 use concur_simulator::search::{SearchCase, reconfig_submission, write_submission};
 

@@ -2,7 +2,7 @@
 //! every write that the leader has not made itself.
 
 use super::checks::SearchChecks;
-use concur_core::{Protocol, QuorumRule, ReplicaId, ReplicaSet, Shortcuts, Urgent, Value};
+use concur_base::{Protocol, QuorumRule, ReplicaId, ReplicaSet, Shortcuts, Urgent, Value};
 use concur_simulator::search::{SearchCase, write_submission};
 
 const DIRECT_DECISION: (u8, &str) = (1, "decided by direct votes");

@@ -1,7 +1,7 @@
 //! State-space search for ZAB. The protocol reads the clock, which advances only at the replica whose timer fires.
 
 use super::checks::{SearchChecks, state_budget};
-use concur_core::{ReplicaId, ReplicaSet};
+use concur_base::{ReplicaId, ReplicaSet};
 use concur_decision::zab::{Message, Record, Zab};
 use concur_simulator::search::{SearchCase, write_submission};
 

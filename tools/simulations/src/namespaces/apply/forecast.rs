@@ -12,7 +12,7 @@ use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
 use crate::namespaces::convergence::ConvergenceExt;
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::{PRIMARY_ID, World};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::apply::{ChangePlan, ClusterSpec, MoveForecast, forecast_moves};
 use concur_directory::{AdminRequest, ClusterView, NodeState};
 use concur_peers::Configuration;

@@ -10,7 +10,7 @@ use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
 use crate::namespaces::convergence::ConvergenceExt;
 use crate::namespaces::host::JobKey;
 use crate::namespaces::world::{PRIMARY_ID, World};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, Instruction, Observation, Rollout, Step, Voters, plan_changes};
 use concur_directory::{Agent, JobId, Placement, QuorumChoice, Survival};
 use concur_peers::{Configuration, Role};

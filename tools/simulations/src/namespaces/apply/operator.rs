@@ -10,7 +10,7 @@ use crate::namespaces::host::{DirectoryReader, JobKey, RunningJob};
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
-use concur_core::Epoch;
+use concur_base::Epoch;
 use concur_directory::apply::{Action, ChangePlan, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes};
 use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, KeyspaceStep, Operation, RequestInternals};
 use concur_peers::Change;

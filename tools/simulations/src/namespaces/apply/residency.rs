@@ -5,7 +5,7 @@
 use crate::namespaces::apply::ApplyExt;
 use crate::namespaces::apply_state::ResidencyBounds;
 use crate::namespaces::world::World;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::apply::{ClusterSpec, Consent};
 use concur_directory::{Command, Directory, RegionRule, keyspace_of_shard};
 use concur_peers::Configuration;

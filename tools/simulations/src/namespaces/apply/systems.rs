@@ -4,7 +4,7 @@ use crate::namespaces::apply::zones::{CATALOG_ZONES, STATED_ZONES, true_region};
 use crate::namespaces::operator::NAMES;
 use crate::namespaces::residency::REGIONS;
 use crate::namespaces::world::PRIMARY_NAME;
-use concur_core::{Family, Ordering, ReplicaId, Rng, Strategy};
+use concur_base::{Family, Ordering, ReplicaId, Rng, Strategy};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{QuorumChoice, RegionRule, Survival};
 use concur_peers::{Configuration, Member};

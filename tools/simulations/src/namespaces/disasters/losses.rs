@@ -5,7 +5,7 @@ use crate::namespaces::process::ProcessExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{World, directory_of};
 use crate::script::TURN_DURATION;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::DiskReport;
 use concur_simulator::{Mode, Violation, group_index, node_index};
 use easy_ext::ext;

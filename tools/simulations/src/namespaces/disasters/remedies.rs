@@ -8,7 +8,7 @@ use crate::namespaces::operator::NAMES;
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{PRIMARY_NAME, World, directory_of};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::finding::Cause;
 use concur_directory::recovery::{NamespaceAction, RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{

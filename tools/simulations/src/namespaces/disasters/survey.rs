@@ -5,7 +5,7 @@ use crate::namespaces::directories::DirectoriesExt;
 use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::World;
 use crate::namespaces::world::WorldExt;
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_directory::AdminReply;
 use concur_directory::finding::Cause;
 use concur_directory::recovery::{NodeReport, RecoverySurvey, ReplicaReport};

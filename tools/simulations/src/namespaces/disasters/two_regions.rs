@@ -26,7 +26,7 @@ use crate::namespaces::run::{CLIENT, OPERATOR, new_script, run_world, short_or_l
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_NAME, World};
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_directory::{AdminRequest, DirectoryRequest, NodeState, Placement, RegionRule, Survival};
 use concur_simulator::kind::Ordering;
 use concur_simulator::{Options, Outcome, Violation};

@@ -10,8 +10,8 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::OutputArgs;
 use clap::Args;
 use concur_backup::{BackupLocation, BackupSeries};
+use concur_base::helpers::pluralise;
 use concur_client::admin::BackupToRemove;
-use concur_core::internal::pluralise;
 use concur_directory::{format_backup_id, parse_backup_id};
 use serde_json::json;
 use std::collections::BTreeSet;

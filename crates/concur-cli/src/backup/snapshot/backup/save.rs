@@ -208,7 +208,7 @@ impl BackupSaveArgs {
 fn parse_age(text: &str) -> Result<Duration, String> {
     // An age of months is more likely than one of minutes, unless it follows days, as in `1d30m`.
     let may_mean_months = text.trim().ends_with(['m', 'M']) && !text.contains(['d', 'D']);
-    concur_core::parse_duration(text)
+    concur_base::parse_duration(text)
         .filter(|age| !age.is_zero() && !may_mean_months)
         .ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d; m could be mistaken for months".into())
 }

@@ -3,7 +3,7 @@
 use crate::admin::connection::{Connection, RequestKind};
 use crate::admin::error::{Error, ErrorKind};
 use crate::error::status_failure;
-use concur_core::Wire;
+use concur_base::Wire;
 use std::collections::BTreeSet;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};

@@ -6,7 +6,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::scope::Scope;
 use crate::error::status_failure;
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{RequestRecord, RequestsRequest, RequestsResponse};
 use futures_util::stream::{self, BoxStream};

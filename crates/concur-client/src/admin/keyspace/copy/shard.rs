@@ -4,7 +4,7 @@ use crate::admin::keyspace::copy_fences::origin_of;
 use crate::keyspace::router::{name_shard, refused, try_join_all};
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
-use concur_core::Epoch;
+use concur_base::Epoch;
 use concur_directory::{RouteOrigin, RouteView};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{

@@ -8,7 +8,7 @@ use super::shard::Shard;
 use crate::ClientError;
 use crate::keyspace::router::try_join_all;
 use bytes::Bytes;
-use concur_core::Epoch;
+use concur_base::Epoch;
 use std::collections::BTreeMap;
 
 /// A token's lower bits count up from a random number.
@@ -56,7 +56,7 @@ impl SourceHistories {
 
     fn fingerprint(&self, prefix: &Bytes) -> u64 {
         let bytes = self.shards(prefix).flat_map(|(name, history)| history.0.to_le_bytes().into_iter().chain(name.bytes()));
-        (MARKER << HASH_BITS) | (concur_core::internal::fnv1a(bytes) >> (u64::BITS - HASH_BITS))
+        (MARKER << HASH_BITS) | (concur_base::helpers::fnv1a(bytes) >> (u64::BITS - HASH_BITS))
     }
 
     fn shards(&self, prefix: &Bytes) -> impl Iterator<Item = (&String, &Epoch)> {

@@ -7,7 +7,7 @@ use crate::admin::error::Result;
 use crate::directory::AdminError;
 use concur::apply::{Consent, Risk};
 use concur::membership::Configuration;
-use concur_core::Strategy;
+use concur_base::Strategy;
 use concur_directory::apply::{Approval, reconfiguration_risk};
 use concur_directory::{ClusterView, Placement};
 

@@ -5,7 +5,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::placement::member_list::not_hosted;
 use crate::connection::address::is_same_address;
 use concur::membership::{ChangeError, Configuration, Member, Newcomer, Role};
-use concur_core::{MemberState, Wire};
+use concur_base::{MemberState, Wire};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{GroupStatus, StatusRequest};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::directory::{ClusterView, QuorumChoice};
 use crate::error::{proves_not_applied, rejection_reason, status_failure};
 use concur::membership::{Change, ChangeError, Configuration};
-use concur_core::ReplicaSet;
+use concur_base::ReplicaSet;
 use concur_directory::apply::Approval;
 use concur_peers::APPLY_LEVEL;
 use concur_proto::concur::admin::v1 as pb;

@@ -5,7 +5,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::placement::nodes::{parse_address, parse_optional_address};
 use concur::apply::Consent;
 use concur::membership::{Change, Configuration, Newcomer};
-use concur_core::Phase;
+use concur_base::Phase;
 use std::time::Duration;
 
 /// A change to a running cluster. A member is given by its name, its hexadecimal id or its peer address.

@@ -3,7 +3,7 @@
 use super::group_view::GroupView;
 use crate::admin::connection::connector::Connector;
 use concur::membership::{Change, Configuration};
-use concur_core::Phase;
+use concur_base::Phase;
 
 /// Warns if a committed change has left a namespace with writes on a single disk, or has added a region to quorums by region.
 pub(super) fn warn_about_quorums(connector: &Connector, view: &GroupView, change: &Change, after: &Configuration) {

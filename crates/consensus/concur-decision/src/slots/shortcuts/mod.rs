@@ -7,7 +7,7 @@ mod reads;
 mod votes;
 
 use super::ReadIndex;
-use concur_core::{Context, ReadId, ReplicaId, Shortcuts, Value, wire_enum};
+use concur_base::{Context, ReadId, ReplicaId, Shortcuts, Value, wire_enum};
 pub(crate) use reads::{READ_SERVED_BY_QUORUM, read};
 pub(crate) use votes::{AcceptedPrefix, DECIDED_AT_ORIGIN};
 

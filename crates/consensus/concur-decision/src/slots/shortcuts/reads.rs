@@ -15,7 +15,7 @@
 
 use super::{LeaderLog, Shortcut, votes};
 use crate::slots::QuorumReads;
-use concur_core::{Config, Context, Frontier, Phase, ReadId, ReplicaId, ReplicaSet, Shortcuts, Ticket};
+use concur_base::{Config, Context, Frontier, Phase, ReadId, ReplicaId, ReplicaSet, Shortcuts, Ticket};
 use std::collections::BTreeSet;
 
 pub(crate) const READ_SERVED_BY_QUORUM: &str = "read served by a quorum's votes";

@@ -30,7 +30,7 @@
 //! | forced recovery | it ranks survivors by their replayed logs, including the undecided entries |
 
 use super::{LeaderLog, Shortcut};
-use concur_core::{Context, Instance, Phase, ReplicaId, ReplicaSet, Shortcuts, Time, Value};
+use concur_base::{Context, Instance, Phase, ReplicaId, ReplicaSet, Shortcuts, Time, Value};
 use std::collections::BTreeMap;
 
 pub(crate) const DECIDED_AT_ORIGIN: &str = "decided by direct votes";

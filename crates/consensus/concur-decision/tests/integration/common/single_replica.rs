@@ -1,7 +1,7 @@
 //! `SingleReplica` is one protocol instance with its context, stepped by hand.
 
 use super::test_protocol::{Setup, TestProtocol, config, replica_id};
-use concur_core::*;
+use concur_base::*;
 use std::sync::Arc;
 
 pub(crate) struct SingleReplica<P: Protocol> {

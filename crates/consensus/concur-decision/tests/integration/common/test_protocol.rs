@@ -2,7 +2,7 @@
 
 use super::World;
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::slots::Shortcut;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::single_replica::SingleReplica;
 use super::test_protocol::{Setup, TestProtocol, config, replica_id};
-use concur_core::*;
+use concur_base::*;
 use concur_decision::slots::Shortcut;
 use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};

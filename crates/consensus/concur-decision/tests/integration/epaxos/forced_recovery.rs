@@ -2,7 +2,7 @@
 
 use super::world::{World, instance, setup};
 use crate::common::{Setup, batch_id, batch_with};
-use concur_core::{Effect, Footprint, Input, Instance, Protocol, ReconfigEntry, ReplicaId, Rng, Span, Value};
+use concur_base::{Effect, Footprint, Input, Instance, Protocol, ReconfigEntry, ReplicaId, Rng, Span, Value};
 use concur_decision::epaxos::{Deps, Message, Payload, Record};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@ mod validation;
 mod world;
 
 use crate::common::Setup;
-use concur_core::Rng;
+use concur_base::Rng;
 use world::{World, setup};
 
 /// Three replicas decide and apply five rounds of 64 concurrent writes, with their messages in random order.

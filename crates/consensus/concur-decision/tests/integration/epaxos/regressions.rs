@@ -2,7 +2,7 @@
 
 use super::world::{SingleReplica, frontier, instance, mark, setup, write_batch};
 use crate::common::sent_messages;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::epaxos::{Decision, Deps, InstanceRange, Message, Payload, RecoveryReport, Timer, Verdict};
 
 /// A read response may name an instance whose record is not yet durable. If a power loss destroys the record, the other replicas decide

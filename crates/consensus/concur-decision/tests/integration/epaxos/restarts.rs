@@ -3,7 +3,7 @@
 use super::world::{SingleReplica, instance, mark, setup, write_batch};
 use crate::common::sent_messages;
 use bytes::Bytes;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::epaxos::{Deps, Message, Payload, Record};
 
 fn no_deps() -> Deps {

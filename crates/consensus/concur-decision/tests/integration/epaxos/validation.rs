@@ -2,7 +2,7 @@
 
 use super::world::{World, frontier, instance, mark, setup, write_batch};
 use crate::common::{batch_with, replica_id};
-use concur_core::*;
+use concur_base::*;
 use concur_decision::epaxos::{Deps, EPaxos, Message, Timer, Verdict};
 
 const VOTER_COUNT: usize = 5;

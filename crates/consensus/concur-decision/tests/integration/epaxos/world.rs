@@ -1,7 +1,7 @@
 //! EPaxos helpers for the common world: its quorums, lanes and conflicting batches.
 
 use crate::common::{Setup, TestProtocol, batch_with};
-use concur_core::*;
+use concur_base::*;
 use concur_decision::epaxos::EPaxos;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::world::{HEARTBEAT_INTERVAL, Setup, World, batch, reconfig_entry, replica_id};
 use super::{is_vote, non_coordinator};
-use concur_core::*;
+use concur_base::*;
 use concur_decision::fastpaxos::Message;
 use concur_decision::slots::CatchUp;
 

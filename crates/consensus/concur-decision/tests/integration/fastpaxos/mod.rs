@@ -3,7 +3,7 @@
 mod elections;
 mod world;
 
-use concur_core::*;
+use concur_base::*;
 use concur_decision::fastpaxos::{FastPaxos, Message, Progress, Record, SlotReport};
 use concur_decision::slots::{CatchUp, StoredSlot, Vote};
 use world::{HEARTBEAT_INTERVAL, Setup, World, batch, batch_id, reconfig_entry, replica_id};

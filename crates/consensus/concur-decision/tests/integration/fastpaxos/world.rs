@@ -3,7 +3,7 @@
 
 use crate::common::TestProtocol;
 use bytes::Bytes;
-use concur_core::{Ballot, Corrupt, ReconfigEntry, Value};
+use concur_base::{Ballot, Corrupt, ReconfigEntry, Value};
 use concur_decision::fastpaxos::{FastPaxos, Record};
 use std::time::Duration;
 

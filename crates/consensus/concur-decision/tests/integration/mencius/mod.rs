@@ -2,7 +2,7 @@
 
 mod world;
 
-use concur_core::*;
+use concur_base::*;
 use concur_decision::mencius::{Mencius, Message, Record, SlotRange, SlotValues};
 use world::{HEARTBEAT_INTERVAL, Setup, World, batch, batch_id, recover, replica_id};
 

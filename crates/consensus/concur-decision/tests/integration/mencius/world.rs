@@ -1,7 +1,7 @@
 //! Mencius helpers for the common world, which account for owned slots and for slots revoked in advance.
 
 use crate::common::TestProtocol;
-use concur_core::{BatchId, Corrupt, Mark, ReplicaId};
+use concur_base::{BatchId, Corrupt, Mark, ReplicaId};
 use concur_decision::mencius::{Mencius, Message, Record};
 
 pub(crate) use crate::common::{HEARTBEAT_INTERVAL, Setup, batch, batch_id, replica_id};

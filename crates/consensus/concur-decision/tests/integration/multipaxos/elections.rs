@@ -3,7 +3,7 @@
 use super::world::{Setup, World, ballot, batch, records, replica_id};
 use super::{receive, world_with_leader};
 use crate::common::TestProtocol;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::multipaxos::{Message, MultiPaxos};
 
 #[test]

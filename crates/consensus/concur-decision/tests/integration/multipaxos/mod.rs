@@ -5,7 +5,7 @@ mod records;
 mod world;
 
 use crate::common::TestProtocol;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::multipaxos::{Message, MultiPaxos, SlotReport, Timer};
 use concur_decision::slots::CatchUp;
 use world::{Setup, World, ballot, batch, flexible_quorums, mark, records, replica_id};

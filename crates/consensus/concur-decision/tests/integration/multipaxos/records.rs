@@ -2,7 +2,7 @@
 
 use super::world::{Setup, World, ballot, batch, flexible_quorums, mark, records, recover, replica_id};
 use super::world_with_leader;
-use concur_core::*;
+use concur_base::*;
 use concur_decision::multipaxos::{Message, MultiPaxos, Record, SlotReport};
 use concur_decision::slots::{CatchUp, StoredSlot, Vote};
 

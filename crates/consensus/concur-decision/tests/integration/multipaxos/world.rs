@@ -1,7 +1,7 @@
 //! Multi-Paxos helpers for the common world: promises and votes, flexible quorums, and leader control.
 
 use crate::common::TestProtocol;
-use concur_core::{Ballot, Corrupt, Input, Mark, QuorumRule, QuorumSystem, ReplicaSet, Value};
+use concur_base::{Ballot, Corrupt, Input, Mark, QuorumRule, QuorumSystem, ReplicaSet, Value};
 use concur_decision::multipaxos::{Message, MultiPaxos, Record, Timer};
 use concur_decision::slots::Shortcut;
 

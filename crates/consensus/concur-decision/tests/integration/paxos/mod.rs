@@ -3,7 +3,7 @@
 mod world;
 
 use crate::common::{Setup, batch, mark, replica_id, sent_messages};
-use concur_core::*;
+use concur_base::*;
 use concur_decision::paxos::{self, BallotRange, Decision, Message, Paxos, Proposal, Record, ReportedVote};
 use concur_decision::slots::{CatchUp, Vote};
 use world::{SingleReplica, World, ballot};

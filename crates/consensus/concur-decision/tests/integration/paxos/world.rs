@@ -1,7 +1,7 @@
 //! Classic Paxos helpers for the common world: votes, and links with a delay.
 
 use crate::common::{Setup, TestProtocol, replica_id};
-use concur_core::{Ballot, ReplicaId, Value};
+use concur_base::{Ballot, ReplicaId, Value};
 use concur_decision::paxos::{Paxos, Record};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 mod world;
 
-use concur_core::*;
+use concur_base::*;
 use concur_decision::raft::{Entry, LogPosition, Message, Raft, Record, Term};
 use world::{Setup, World, batch, entries, mark, records, recover, replica_id};
 

@@ -1,7 +1,7 @@
 //! Raft helpers for the common world: logs described by their terms, and leader control.
 
 use crate::common::TestProtocol;
-use concur_core::{Corrupt, Input, Mark, Protocol};
+use concur_base::{Corrupt, Input, Mark, Protocol};
 use concur_decision::raft::{Entry, LogPosition, Message, Raft, Record, Term, Timer};
 use concur_decision::slots::Shortcut;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Broadcast: commits, flow control, quorum rules and reads.
 
 use super::world::{Setup, World, batch_id, replica_id, world_led_by_first, zxid};
-use concur_core::{Protocol, QuorumRule, QuorumSystem, Refusal, ReplicaSet};
+use concur_base::{Protocol, QuorumRule, QuorumSystem, Refusal, ReplicaSet};
 use concur_decision::zab::{Message, ZabEpoch};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Discovery: the choice of the epoch, and what a promise means.
 
 use super::world::{Setup, World, records, replica_id, world_before_synchronization, world_led_by_first, zxid};
-use concur_core::Input;
+use concur_base::Input;
 use concur_decision::zab::{HistoryRank, Message, Timer, ZabEpoch};
 
 #[test]

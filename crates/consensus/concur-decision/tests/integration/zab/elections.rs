@@ -1,7 +1,7 @@
 //! Elections, check-quorum and leadership transfer.
 
 use super::world::{Setup, World, batch_id, records, replica_id, world_led_by_first};
-use concur_core::{Health, Input, Refusal};
+use concur_base::{Health, Input, Refusal};
 use concur_decision::zab::{Message, Timer};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Messages that no correct voter sends.
 
 use super::world::{Setup, World, entries, records, world_led_by_first, zxid};
-use concur_core::{BootCount, Context, Input, Protocol, ReadId, ReplicaId, Rng, Wire};
+use concur_base::{BootCount, Context, Input, Protocol, ReadId, ReplicaId, Rng, Wire};
 use concur_decision::zab::{HistoryRank, Message, Timer, ZabEpoch};
 
 #[test]

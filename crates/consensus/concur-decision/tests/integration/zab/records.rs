@@ -1,7 +1,7 @@
 //! Recovery from records and marks.
 
 use super::world::{Setup, World, entries, mark, records, replica_id, zxid};
-use concur_core::{Input, Instance, Protocol, QuorumRule, QuorumSystem, ReplicaSet};
+use concur_base::{Input, Instance, Protocol, QuorumRule, QuorumSystem, ReplicaSet};
 use concur_decision::zab::{Record, ZabEpoch};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Synchronization: `Diff`, `Trunc`, `Snap` and `NewLeader`, under reordering and crashes.
 
 use super::world::{Setup, World, batch_id, records, replica_id, world_before_synchronization, world_led_by_first};
-use concur_core::{Input, Refusal};
+use concur_base::{Input, Refusal};
 use concur_decision::zab::{Message, Timer};
 
 fn is_diff(message: &Message) -> bool {

@@ -1,7 +1,7 @@
 //! ZAB helpers for the common world: histories described by their epochs, and leader control.
 
 use crate::common::TestProtocol;
-use concur_core::{Input, Protocol};
+use concur_base::{Input, Protocol};
 use concur_decision::slots::Shortcut;
 use concur_decision::zab::{Entry, Message, Record, Timer, Zab, ZabEpoch, Zxid};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::round_trip::{PROBES_MAX, RoundTripEstimator};
 use crate::context::Context;
 use bytes::Bytes;
-use concur_core::{Ticket, Time};
+use concur_base::{Ticket, Time};
 use concur_network::{Body, CoalescedMessages};
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -24,7 +24,7 @@ use super::HeldMessage;
 use crate::api::Output;
 use crate::context::Context;
 use bytes::Bytes;
-use concur_core::{AnyInput, BatchId, CommitPath, Health, Phase, Pieces, ProposalRouting, ReplicaId, ReplicaSet, Ticket, Time, Value};
+use concur_base::{AnyInput, BatchId, CommitPath, Health, Phase, Pieces, ProposalRouting, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use concur_network::{Body, Envelope, Fanout, NearestQuorum, check_thrifty};
 use link::{Link, Priority};
 use round_trip::{RoundTripEstimator, TIMEOUT_MARGIN};

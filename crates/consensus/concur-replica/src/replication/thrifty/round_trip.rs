@@ -3,7 +3,7 @@
 //! A *probe* is the sender's time, attached to protocol messages. The voter returns it as an *echo* once its records are durable, so the
 //! round trip includes the voter's disk, like the response to a proposal.
 
-use concur_core::Time;
+use concur_base::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
 

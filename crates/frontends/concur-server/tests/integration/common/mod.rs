@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use concur_core::{Epoch, ReplicaId, Wire};
+use concur_base::{Epoch, ReplicaId, Wire};
 use concur_etcd_api::frontend::EtcdFrontend;
 use concur_etcd_api::{Etcd, EtcdLimits};
 use concur_http::{RequestMemoryBudget, ServeLimits, Socket};

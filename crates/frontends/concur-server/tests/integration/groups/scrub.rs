@@ -2,8 +2,8 @@
 
 use super::*;
 use concur::Order;
+use concur_base::Wire;
 use concur_client::{ClientError, Watch};
-use concur_core::Wire;
 use concur_kv::{AuthCommand, Command, Oversized, Put};
 use concur_peers::Change;
 use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest, concur_client::ConcurClient};

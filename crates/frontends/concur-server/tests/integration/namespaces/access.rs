@@ -2,7 +2,7 @@
 
 use super::*;
 use concur::directory::NewNode;
-use concur_core::{ReplicaId, Wire};
+use concur_base::{ReplicaId, Wire};
 use concur_directory::RequestInternals;
 use concur_kv::{AuthCommand, Command};
 use concur_peers::Change;

@@ -4,7 +4,7 @@ use super::*;
 use crate::http2::{connect, grpc_frame, read_response};
 use crate::test_server::txn;
 use base64::Engine;
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_kv::{Command, Put};
 use concur_proto::concur::v1::{ExecuteRequest, PipelineRequest, pipeline_request};
 

@@ -1,6 +1,6 @@
 //! What stores report of their erasures with a deadline, and what the directory keeps of that.
 
-use concur_core::{Epoch, wire_struct};
+use concur_base::{Epoch, wire_struct};
 use std::collections::BTreeMap;
 
 /// What a store's queue of erasures has that the directory may lack. Repeated and late reports are harmless.

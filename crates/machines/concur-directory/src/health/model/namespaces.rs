@@ -8,7 +8,7 @@ use crate::health::alarms::DIVERGED_ALARM;
 use crate::health::finding::{Cause, Finding, Remedy};
 use crate::health::surviving_pair::EpochVoters;
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeState, NodeView};
-use concur_core::MemberState;
+use concur_base::MemberState;
 use concur_proto::concur::admin::v1::{self as pb, NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, ReplicaStatus};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@ use super::namespaces::{is_current, is_intact, is_serving};
 use super::reports::ReportedFinding;
 use crate::health::finding::Cause;
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceView, NodeView};
-use concur_core::{REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Change, Configuration, FIRST_STRATEGIES, Member, Role};
 use concur_proto::concur::admin::v1::{NodeHealth, NodeStatus, ReplicaStatus, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};

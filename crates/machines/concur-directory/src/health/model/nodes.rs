@@ -4,7 +4,7 @@ use super::legacy::SCRUB_ERROR_PREFIX;
 use super::reports::{ReportedFinding, has_cause};
 use crate::health::finding::{Cause, Finding, Remedy};
 use crate::{ClusterView, NodeState};
-use concur_core::internal::pluralise;
+use concur_base::helpers::pluralise;
 use concur_proto::concur::admin::v1::{self as pb, NamespaceStatus, NodeHealth, NodeStatus, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,8 +11,8 @@ use crate::{
     Availability, ClusterView, Directory, FailureDomains, Lifecycle, Namespace, NamespaceState, NodeState, Placement, ProtectionGap,
     Survival, UnmetNeeds,
 };
-use concur_core::internal::pluralise;
-use concur_core::{Epoch, GroupId, Strategy};
+use concur_base::helpers::pluralise;
+use concur_base::{Epoch, GroupId, Strategy};
 use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role};
 use concur_proto::concur::admin::v1::{self as pb, NodeHealth, NodeStatus};
 use std::collections::{BTreeMap, BTreeSet};

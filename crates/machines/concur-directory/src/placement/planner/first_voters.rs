@@ -5,7 +5,7 @@ use super::geography::Intent;
 use super::node_set::{NodeSet, minority_max};
 use crate::{Availability, Directory, DirectoryError, NAMESPACES_PER_NODE_MAX, NamespaceSpec, Placement, Survival};
 use DirectoryError::Impossible;
-use concur_core::{ErrorMessage, Remedy};
+use concur_base::{ErrorMessage, Remedy};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

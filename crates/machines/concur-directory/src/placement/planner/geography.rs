@@ -162,7 +162,7 @@ fn surroundings_of(distances: &[u32], regions: &Partition) -> Vec<(u32, NodeSet)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::Rng;
+    use concur_base::Rng;
 
     /// Zones, their regions under two names, stated zones, a label that the catalog lacks, and no label.
     const LABELS: [&str; 12] =

@@ -3,7 +3,7 @@
 use super::node_set::NodeSet;
 use super::{Group, Planner};
 use crate::{Availability, Directory, Survival};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeMap;
 
 /// What the voters of a namespace lack. A move in progress counts as done.

@@ -213,7 +213,7 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::NodeSet;
-    use concur_core::Rng;
+    use concur_base::Rng;
     use std::collections::BTreeSet;
 
     #[test]

@@ -4,7 +4,7 @@
 
 use super::{Succession, SuccessionStep};
 use crate::{Command, Directory, Environment, Namespace, Placement};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 
 /// The directory's feature level from which it records dropped voters.

@@ -6,7 +6,7 @@
 use super::{CopyPosition, Seed, SeedSource, Succession, SuccessionStep};
 use crate::commands::FINAL_EPOCH;
 use crate::{Command, Directory, Holder, HostingState, JobId, LocalNode, Namespace, Node, Operation, local_reads_wait};
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_peers::{Configuration, LOCAL_READS_MS_MAX, Member, clock_epoch};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::{SeedSource, Succession};
 use crate::{Availability, Directory, Placement};
-use concur_core::GroupId;
+use concur_base::GroupId;
 
 /// A recovery or a restore of a namespace that has not switched the name yet.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use crate::{
     Placement, Survival,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotReady};
-use concur_core::{GroupId, Remedy};
+use concur_base::{GroupId, Remedy};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory's feature level from which it has successions.

@@ -3,7 +3,7 @@
 use crate::NamespaceSpec;
 use crate::erasure::undone::UndoneErasures;
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReplicaId, wire_enum, wire_struct};
+use concur_base::{Epoch, GroupId, ReplicaId, wire_enum, wire_struct};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
 

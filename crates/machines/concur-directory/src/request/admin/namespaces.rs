@@ -11,7 +11,7 @@ use crate::{
     AuditEvent, Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings,
     NamespaceSpec, Node, NodeState, Placement, REPLICAS_PER_NAMESPACE_MAX, RegionRule, keyspace_of_shard,
 };
-use concur_core::{GroupId, Level, Ordering, Remedy, ReplicaId};
+use concur_base::{GroupId, Level, Ordering, Remedy, ReplicaId};
 use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role, SAFE_DEFAULTS_LEVEL, SHORTCUT_LEVEL};
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use super::{Environment, NAME_CHARS_MAX, REGIONS_MAX, check_name};
 use crate::DirectoryError::{self, AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use crate::{Command, Directory, NODES_MAX, Namespace, Node, NodeState, Placement};
-use concur_core::Remedy;
+use concur_base::Remedy;
 use concur_peers::Newcomer;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

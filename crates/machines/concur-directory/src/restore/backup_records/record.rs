@@ -1,6 +1,6 @@
 //! What a client asks the directory to record about backups and copies.
 
-use concur_core::{GroupId, wire_enum};
+use concur_base::{GroupId, wire_enum};
 use std::collections::BTreeSet;
 
 /// A fact about backups that only a client knows. It needs feature level 7.

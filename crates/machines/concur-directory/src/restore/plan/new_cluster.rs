@@ -8,7 +8,7 @@ use crate::{
     Command, Directory, DirectoryError, DirectoryRequest, Environment, NamespaceSettings, NewNamespace, Placement, PlacementFallback,
     REPLICAS_PER_NAMESPACE_MAX, RegionRule, RequestInternals, RestoreGap,
 };
-use concur_core::{GroupId, ReplicaId, ReplicaSet, Strategy};
+use concur_base::{GroupId, ReplicaId, ReplicaSet, Strategy};
 use concur_peers::Newcomer;
 use std::collections::{BTreeMap, BTreeSet};
 

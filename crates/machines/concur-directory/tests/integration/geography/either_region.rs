@@ -2,7 +2,7 @@
 
 use super::{create, labels, labels_of, set_absent, settle, update};
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_directory::{
     DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, QuorumChoice, RegionRule, RestoreRequest, Survival, plan,
 };

@@ -2,7 +2,7 @@
 
 use super::{create, create_before_upgrade, labels_of, set_absent, settle, update};
 use crate::model::{ExecuteChecked, Model, names};
-use concur_core::{GroupId, Rng};
+use concur_base::{GroupId, Rng};
 use concur_directory::{Command, DirectoryRequest, Placement, PlannedMove, Survival, plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

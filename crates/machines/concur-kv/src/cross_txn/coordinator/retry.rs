@@ -3,7 +3,7 @@
 use super::{Coordinator, Phase, Step, TxnOutcome, UNAVAILABLE_BACKOFF};
 use crate::cross_txn::{CrossCommand, CrossReply, TURN_WAIT_MAX, TxnId};
 use crate::{Op, Txn};
-use concur_core::RESERVATION_DELAY;
+use concur_base::RESERVATION_DELAY;
 use std::time::Duration;
 
 /// A backoff is random, up to 2 to the power of the number of retries or of this limit, in milliseconds.

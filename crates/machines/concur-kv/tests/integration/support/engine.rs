@@ -1,7 +1,7 @@
 //! An in-memory engine, for stores that read their stored state.
 
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, StoredState};
+use concur_base::{Change, Corrupt, StoredState};
 use concur_kv::Kv;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@
 pub mod engine;
 
 use bytes::Bytes;
-use concur_core::Rng;
+use concur_base::Rng;
 use concur_kv::*;
 
 pub fn bytes(s: &str) -> Bytes {

@@ -12,7 +12,7 @@ use crate::driver::write_behind::WriteBehindQueue;
 use crate::groups::control::GroupError;
 use crate::handle::{DefragmentError, SnapshotSource};
 use bytes::Bytes;
-use concur_core::{GroupId, Mark, Wire};
+use concur_base::{GroupId, Mark, Wire};
 use concur_store::engine::{EngineCommand, EngineError, EngineEvent};
 
 /// The minimum free space for a defragmentation.

@@ -17,7 +17,7 @@ use crate::driver::log_writer::BatchTimes;
 use crate::error::NodeError;
 use crate::groups::control::StopReply;
 use bytes::Bytes;
-use concur_core::{GroupId, Pieces, Ticket};
+use concur_base::{GroupId, Pieces, Ticket};
 use concur_store::log::{BLOCK_BYTES, LogError};
 use std::future::poll_fn;
 use std::task::Context;

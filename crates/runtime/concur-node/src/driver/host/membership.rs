@@ -10,7 +10,7 @@ use crate::error::NodeError;
 use crate::ids::{is_directory_id, member_id};
 use crate::peers::{MembershipReport, Peer};
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_network::Envelope;
 use concur_peers::{Configuration, OPERATOR_CHANGE_LEVEL};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The progress of a node's scrubs.
 
 use crate::groups::control::StopReply;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use std::collections::BTreeSet;
 use std::time::Instant;
 

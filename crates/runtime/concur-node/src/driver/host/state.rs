@@ -17,7 +17,7 @@ use crate::groups::serving_gate::ServingGate;
 use crate::handle::DefragmentError;
 use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_base::GroupId;
 use concur_peers::Configuration;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;

@@ -8,7 +8,7 @@ use super::liveness::{IdleMonitor, ReadProgress};
 use super::reverse_connections::{IncomingGuard, ReverseConnection};
 use crate::peers::peer_info::{GroupListing, PeerEvent, PeerInfo, lock};
 use bytes::{Buf, Bytes};
-use concur_core::Wire;
+use concur_base::Wire;
 use concur_http::{ConnectionInterceptor, ResponseFuture};
 use concur_proto::concur::peer::v1::peer_server::{Peer as PeerService, PeerServer};
 use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Fragment, Frames, Group, Hello};

@@ -11,7 +11,7 @@ use super::sending::{drive_framed, drive_grpc};
 use crate::metrics::{ConnectedGuard, OutboundMetrics};
 use crate::peers::StreamProtocol;
 use crate::peers::peer_info::{Peer, PeerEvent, lock};
-use concur_core::Health;
+use concur_base::Health;
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
 use concur_proto::concur::peer::v1::{Frames, Hello};
 use concur_tls::{Dialer, timeout_after_lookup};

@@ -12,7 +12,7 @@
 
 use super::fragments::limit_unsent_bytes;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use concur_core::Pieces;
+use concur_base::Pieces;
 use concur_tls::Stream;
 use std::collections::VecDeque;
 use std::future::poll_fn;

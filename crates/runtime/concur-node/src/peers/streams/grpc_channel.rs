@@ -6,7 +6,7 @@
 use super::fragments::limit_unsent_bytes;
 use super::liveness::{PING_TIMEOUT, ReadProgress};
 use crate::peers::peer_info::lock;
-use concur_core::internal::root_cause;
+use concur_base::helpers::root_cause;
 use concur_tls::{ConnectFailure, Dialer, Stream, timeout_after_lookup};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};

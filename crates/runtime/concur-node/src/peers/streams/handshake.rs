@@ -10,7 +10,7 @@ use crate::data_dir::region::is_valid_region;
 use crate::ids::{directory_history_of, is_directory_id, member_id};
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
-use concur_core::{GroupId, Wire};
+use concur_base::{GroupId, Wire};
 use concur_directory::{Boot, Directory, HistoryRelation, Lineage};
 use concur_peers::{DiskRecord, DiskReport, Member, Role};
 use concur_proto::concur::peer::v1::{Hello, Membership};

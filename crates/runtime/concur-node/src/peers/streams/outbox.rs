@@ -8,7 +8,7 @@
 
 use super::framing::{Tag, Writer};
 use bytes::Bytes;
-use concur_core::{Pieces, Time};
+use concur_base::{Pieces, Time};
 use concur_network::{FRAGMENT_BYTES, Fragment, LinkLoad, MessageClass, SendQueue};
 use concur_proto::concur::peer::v1::{self as pb, Frames};
 use prometheus_client::metrics::counter::Counter;
@@ -351,7 +351,7 @@ fn now() -> Time {
 mod tests {
     use super::super::framing::{Reader, open};
     use super::*;
-    use concur_core::Wire;
+    use concur_base::Wire;
 
     fn frame(n: usize) -> Pieces {
         Bytes::from(vec![0; n]).into()

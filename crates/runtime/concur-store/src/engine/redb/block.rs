@@ -18,7 +18,7 @@
 
 use std::ops::Range;
 
-use concur_core::wire::{common_prefix_len, put_varint, take_varint};
+use concur_base::wire::{common_prefix_len, put_varint, take_varint};
 use redb::Error;
 
 /// Two heads fit into one of redb's pages.

@@ -248,7 +248,7 @@ fn discard_after_views(database: Arc<Database>, file: &PacedFile) {
 mod tests {
     use super::*;
     use crate::engine::GroupWrite;
-    use concur_core::GroupId;
+    use concur_base::GroupId;
 
     #[test]
     fn view_of_a_discarded_file_fails_without_reporting_damage() {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use bytes::Bytes;
-use concur_core::{Corrupt, GroupId, StoredState};
+use concur_base::{Corrupt, GroupId, StoredState};
 use redb::{Database, Error, ReadTransaction, ReadableDatabase, ReadableTable};
 
 use super::error::{catch_corruption, engine_error};

@@ -5,7 +5,7 @@
 //! of heads, a table of bodies, and the sum of the heads' checksums in `sums`. During packing a map has both, and the plain table holds the
 //! keys above the last block. Format 3 may also split bodies.
 
-use concur_core::GroupId;
+use concur_base::GroupId;
 use redb::{Error, ReadableTable, TableDefinition, TableHandle, WriteTransaction};
 
 /// The newest table format that this release reads and writes. [`allow_split_bodies`](crate::engine::Engine::allow_split_bodies) upgrades a

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use concur_core::{Corrupt, Rng};
+use concur_base::{Corrupt, Rng};
 
 use super::*;
 

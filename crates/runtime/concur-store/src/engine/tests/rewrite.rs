@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use concur_core::Rng;
+use concur_base::Rng;
 
 use super::packed::open_packed;
 use super::*;

@@ -8,7 +8,7 @@ mod omissions;
 
 use super::{Scope, Trace, clip, describe, elapsed_ms, format_columns};
 use crate::checkers::ledger::Violation;
-use concur_core::{Instance, ReplicaId, TraceEvent, TraceEventKind};
+use concur_base::{Instance, ReplicaId, TraceEvent, TraceEventKind};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 

@@ -3,7 +3,7 @@
 use super::sites::Site;
 use crate::namespaces::disasters::two_regions::sites::SitesExt;
 use crate::namespaces::world::World;
-use concur_core::Time;
+use concur_base::Time;
 use concur_simulator::{Mode, Violation};
 use easy_ext::ext;
 use std::time::Duration;

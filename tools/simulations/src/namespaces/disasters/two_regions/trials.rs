@@ -12,7 +12,7 @@ use crate::namespaces::disasters::two_regions::sites::SitesExt;
 use crate::namespaces::world::World;
 use crate::namespaces::world::WorldExt;
 use crate::script::TURN_DURATION;
-use concur_core::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId};
 use concur_directory::recovery::{RecoveryStep, plan_recovery};
 use concur_directory::{Namespace, Placement, Survival};
 use concur_replica::{MemberState, Replica};

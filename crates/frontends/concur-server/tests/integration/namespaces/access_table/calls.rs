@@ -7,7 +7,7 @@ use crate::test_server::{put, range};
 use bytes::Bytes;
 use concur::directory::DirectoryRequest;
 use concur::typed::{encode_command, encode_query};
-use concur_core::{ErrorCause, ReplicaId, Wire};
+use concur_base::{ErrorCause, ReplicaId, Wire};
 use concur_directory::RequestInternals;
 use concur_kv::{Command, Query};
 use concur_kv_service::auth::SignedToken;

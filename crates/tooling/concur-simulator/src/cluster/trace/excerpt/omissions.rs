@@ -3,7 +3,7 @@
 
 use super::{Line, Relevance, is_received_by, names};
 use crate::cluster::trace::{Scope, StorageEvent};
-use concur_core::{ReplicaId, TraceEventKind};
+use concur_base::{ReplicaId, TraceEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many of a stuck group's last messages are shown.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
     use crate::checkers::ledger::Violation;
     use crate::cluster::trace::Trace;
-    use concur_core::{Instance, Time, TraceEvent};
+    use concur_base::{Instance, Time, TraceEvent};
 
     #[test]
     fn empty_promise_follows_the_floor_and_the_checkpoint_that_explain_it() {

@@ -7,7 +7,7 @@ use crate::{ReplicaSet, Ticket};
 /// One voter's records, and the messages that are held until those records are durable.
 ///
 /// ```
-/// use concur_core::{ModelDisk, ReplicaId, ReplicaSet, Ticket};
+/// use concur_base::{ModelDisk, ReplicaId, ReplicaSet, Ticket};
 /// let mut disk = ModelDisk::new(vec!["from an earlier run"]);
 /// disk.persist("vote");
 /// disk.send(Ticket(1), ReplicaSet::one(ReplicaId(2)), "voted");

@@ -13,6 +13,7 @@ use std::sync::Arc;
 ///
 /// ```
 /// use bytes::Bytes;
+/// # use concur_base as concur_core;
 /// use concur_core::{Pieces, Wire};
 ///
 /// let record = (7u64, Bytes::from(vec![0; 100_000]));

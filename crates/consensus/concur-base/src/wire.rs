@@ -36,6 +36,7 @@ impl std::error::Error for Malformed {}
 /// [`wire_newtype!`](crate::wire_newtype) implement it.
 ///
 /// ```
+/// # use concur_base as concur_core;
 /// use concur_core::{Wire, wire_enum};
 ///
 /// #[derive(Debug, PartialEq)]

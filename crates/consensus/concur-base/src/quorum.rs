@@ -19,6 +19,7 @@ pub enum Phase {
 /// The voters, and which sets of them form a quorum.
 ///
 /// ```
+/// # use concur_base as concur_core;
 /// use concur_core::{Phase, QuorumSystem, ReplicaSet};
 ///
 /// let quorums = QuorumSystem::majority(ReplicaSet::first(5));

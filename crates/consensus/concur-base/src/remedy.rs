@@ -163,7 +163,7 @@ impl Wire for ErrorMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::with_remedy;
+    use crate::helpers::with_remedy;
 
     #[test]
     fn message_is_displayed_and_encoded_without_its_remedy() {

@@ -36,6 +36,7 @@ use std::time::Duration;
 /// `examples/textbook` is a complete protocol.
 ///
 /// ```
+/// # use concur_base as concur_core;
 /// use concur_core::{Boot, Context, Corrupt, Input, Inspection, Instance, Protocol, Traits, Urgent, Value, wire_struct};
 ///
 /// #[derive(Debug, Clone, Hash)]
@@ -635,6 +636,7 @@ impl Traits {
     /// has no descriptions and no transitions. Override the fields in which a protocol differs:
     ///
     /// ```
+    /// # use concur_base as concur_core;
     /// use concur_core::Traits;
     ///
     /// const TRAITS: Traits = Traits { paper: "Lamport 2001", ..Traits::new("synod", "Synod") };

@@ -1,4 +1,4 @@
-//! Small functions that Concur's crates share. They are not part of the public API.
+//! Small functions that Concur's crates share.
 
 pub mod address;
 
@@ -11,18 +11,16 @@ use std::fmt::Display;
 pub const ARE_INVARIANTS_CHECKED: bool = cfg!(debug_assertions);
 
 /// Like `debug_assert!`, for the crates that the dev profile builds without debug assertions. It follows the setting of this crate.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! check_invariant {
     ($($arguments:tt)*) => {
-        if $crate::internal::ARE_INVARIANTS_CHECKED {
+        if $crate::helpers::ARE_INVARIANTS_CHECKED {
             assert!($($arguments)*);
         }
     };
 }
 
 /// Implements `Debug` for a public error as its message, because a `main` that returns an error prints its `Debug` form.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! debug_as_display {
     ($error:ty) => {
