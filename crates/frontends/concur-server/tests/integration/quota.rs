@@ -27,7 +27,7 @@ async fn follower_with_a_lower_quota_applies_the_first_write() {
     let system = system(3, &dir);
     let (n1, n2) = (system.node("n1").await.unwrap(), system.node("n2").await.unwrap());
     n1.ready().await.unwrap();
-    n1.store("default").unwrap().put("k", &large_value()).await.unwrap();
+    n1.store("default").unwrap().put("k", large_value()).await.unwrap();
 
     let n3 = with_small_quota(system).node("n3").await.unwrap();
     n3.ready().await.unwrap();
@@ -44,10 +44,10 @@ async fn late_follower_does_not_impose_its_quota() {
     let system = system(3, &dir);
     let (n1, n2) = (system.node("n1").await.unwrap(), system.node("n2").await.unwrap());
     n1.ready().await.unwrap();
-    n1.store("default").unwrap().put("k", &large_value()).await.unwrap();
+    n1.store("default").unwrap().put("k", large_value()).await.unwrap();
 
     let n3 = with_small_quota(system).node("n3").await.unwrap();
-    n3.store("default").unwrap().put("early", &large_value()).await.unwrap();
+    n3.store("default").unwrap().put("early", large_value()).await.unwrap();
     for result in futures_util::future::join_all([n1, n2, n3].map(|member| member.stop())).await {
         result.unwrap();
     }
@@ -58,7 +58,7 @@ async fn quota_of_the_leader_limits_the_first_write() {
     let dir = TempDir::new("quota");
     let leader = with_small_quota(system(1, &dir)).node("n1").await.unwrap();
     leader.ready().await.unwrap();
-    let error = leader.store("default").unwrap().put("k", &large_value()).await.unwrap_err();
+    let error = leader.store("default").unwrap().put("k", large_value()).await.unwrap_err();
     assert!(error.to_string().contains("space exceeded"), "{error}");
     leader.stop().await.unwrap();
 }

@@ -38,7 +38,7 @@ impl TestCluster {
         let (store, large_value) = (self.store(namespace), "MARKED-LARGE".repeat(2000));
         let entries = [(1, "MARKED-OLD"), (1, "MARKED-SMALL"), (2, &large_value), (3, "MARKED-REPLY")];
         for (number, value) in entries {
-            store.put(format!("customer/{number}/MARKED-KEY"), value.to_owned()).await.unwrap();
+            store.put(format!("customer/{number}/MARKED-KEY"), value).await.unwrap();
         }
         store.put("other", "kept").await.unwrap();
         self.put_in_session(namespace).await;
