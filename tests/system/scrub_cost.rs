@@ -3,7 +3,7 @@
 //! `CONCUR_SCRUB_KEYS` is the number of keys.
 
 use crate::binary;
-use concur_client::kv::{Op, Put, Txn};
+use concur_client::kv::{Put, Txn};
 use concur_client::{Options, Store};
 use concur_testkit::{Cluster, CommandExt, Server, TIMEOUT, TempDir, env_number};
 use std::os::unix::fs::MetadataExt;
@@ -35,11 +35,8 @@ async fn load_keys(store: &Store, key_count: u64) {
         let store = store.clone();
         async move {
             for first in (writer * KEYS_PER_TXN..key_count).step_by((WRITER_COUNT * KEYS_PER_TXN) as usize) {
-                let put = |number| Op::Put(Put { key: key(number).into(), value: VALUE.into(), ..Put::default() });
-                store
-                    .txn(Txn { success: (first..key_count.min(first + KEYS_PER_TXN)).map(put).collect(), ..Txn::default() })
-                    .await
-                    .unwrap();
+                let puts = (first..key_count.min(first + KEYS_PER_TXN)).map(|number| Put::new(key(number), VALUE));
+                assert!(store.txn(Txn::default().then(puts)).await.unwrap().succeeded);
             }
         }
     };

@@ -51,6 +51,7 @@ pub use concur_base::MemberState;
 pub use concur_directory::Goal;
 pub use concur_directory::health::QuorumLoss;
 pub use concur_directory::recovery::RecoveryPlan;
+pub use concur_kv::cross_txn::{PartState, PreparedPart};
 pub use concur_measure::ClusterMeasurements;
 pub use concur_proto::concur::admin::v1::{RequestsRequest, UsageRequest};
 pub use connection::connector::Notice;

@@ -131,7 +131,7 @@ impl Directory {
         Ok(NamespaceChange::Remove { force }.into_request(name, id))
     }
 
-    /// Reads the audit log, which [`History::replay`](concur_directory::History::replay) interprets, and the cluster's state at its end. If the cluster has no directory, the
+    /// Reads the audit log, and the cluster's state at its end. If the cluster has no directory, the
     /// entries describe the responding node's namespaces, and have no times.
     ///
     /// # Errors
@@ -149,7 +149,7 @@ impl Directory {
         }
     }
 
-    /// Reads the audit log as the lines of a file that [`AuditChain`] can verify. It is empty if the cluster has no directory.
+    /// Reads the audit log as the lines of a file that `concur audit verify` accepts. It is empty if the cluster has no directory.
     ///
     /// # Errors
     ///

@@ -6,9 +6,8 @@
 //! [`Command`] and [`Query`] are the state machine's whole interface, for [`Store::execute`](crate::Store::execute) and
 //! [`Store::query`](crate::Store::query).
 
-pub use concur_kv::{Access, Alarm, AlarmKind, Permission};
 pub use concur_kv::{
-    Answer, Command, Compare, DeleteRange, DeleteReply, KeyValue, KvError, LeaseId, Op, OpReply, Put, PutReply, Query, RangeAnswer,
-    RangeQuery, Relation, Reply, Revision, SortOrder, SortTarget, Target, Txn, TxnReply,
+    Access, Alarm, AlarmKind, Answer, AuthCommand, Command, Compare, DeleteRange, DeleteReply, KeyValue, KvError, LeaseId, Op, OpReply,
+    Permission, Put, PutReply, Query, RangeAnswer, RangeQuery, Relation, Reply, Revision, SortOrder, SortTarget, Target, Txn, TxnReply,
 };
 pub use concur_kv_api::{DeleteCall, Listing, PutCall, ReadCall, TxnResult};

@@ -7,7 +7,7 @@
 //! [`Store::query`](crate::Store::query).
 
 pub use concur_kv::{
-    Answer, Command, Compare, DeleteRange, DeleteReply, KeyValue, KvError, LeaseId, Op, OpReply, Put, PutReply, Query, RangeAnswer,
-    RangeQuery, Relation, Reply, Revision, SortOrder, SortTarget, Target, Txn, TxnReply,
+    Access, Alarm, AlarmKind, Answer, AuthCommand, Command, Compare, DeleteRange, DeleteReply, KeyValue, KvError, LeaseId, Op, OpReply,
+    Permission, Put, PutReply, Query, RangeAnswer, RangeQuery, Relation, Reply, Revision, SortOrder, SortTarget, Target, Txn, TxnReply,
 };
 pub use concur_kv_api::{DeleteCall, Listing, PutCall, ReadCall, Stamp, Stamped, TxnResult};

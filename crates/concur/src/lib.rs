@@ -58,6 +58,7 @@ mod validation;
 pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_base::{ApplyContext, Change, Corrupt, Footprint, Loader, ReplicaId, StateMachine, StoredState, Strategy};
+pub use concur_base::{ApplyStep, EpochContext, ReplyNeeds, Span, StateLost};
 pub use concur_base::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_base::{ErrorCause, ErrorMessage, Remedy};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
@@ -116,7 +117,7 @@ pub mod membership {
 /// The options with which a member serves trees to ZooKeeper's clients.
 pub mod zookeeper {
     pub use concur_tree::Settings;
-    pub use concur_tree_service::TreeOptions;
+    pub use concur_tree_service::{EnsembleServer, TreeOptions};
     pub use concur_zookeeper::ServerConfig;
 }
 

@@ -176,6 +176,7 @@ async fn members_store_and_watch_fail_for_good_once_it_has_stopped() {
 
     for error in [store.get("k").await.unwrap_err(), changes.next().await.unwrap().unwrap_err()] {
         assert!(matches!(error, ClientError::Refused(_)), "{error}");
+        assert_ne!(error.error_cause(), ErrorCause::Unavailable, "a leader's loop would campaign again");
     }
     assert_eq!(changes.next().await, None);
 }

@@ -243,8 +243,9 @@ fn request_error(refusal: TokenRefused, is_write: bool) -> ClientError {
         TokenRefused::Refused(Refused::Busy) => ClientError::NotDone(failure(ErrorCause::Overloaded, "")),
         TokenRefused::Refused(Refused::Unknown) if is_write => ClientError::Unknown(no_reply(ErrorCause::OutcomeUnknown)),
         TokenRefused::Refused(Refused::Expired | Refused::Unknown) => ClientError::NotDone(no_reply(ErrorCause::TimedOut)),
+        // The cause `Unavailable` would promise that a later attempt may succeed, and make a leader's loop repeat it for ever.
         TokenRefused::Refused(Refused::Stopping) => {
-            ClientError::Refused(failure(ErrorCause::Unavailable, ". Open the store again, at a running member"))
+            ClientError::Refused(failure(ErrorCause::Other, ". Open the store again, at a running member"))
         }
         TokenRefused::OtherHistory(_) => ClientError::Refused(failure(ErrorCause::HistoryMismatch, ". Open the store again")),
         _ => ClientError::Refused(failure(ErrorCause::Other, "")),

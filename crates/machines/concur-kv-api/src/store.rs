@@ -25,7 +25,8 @@ macro_rules! store_calls {
             $crate::backend::read(self, $crate::backend::RangeQuery::prefix(prefix))
         }
 
-        /// Reads the keys from `start` to just before `end`, like [`get_prefix`](Self::get_prefix). The end `"\0"` sets no bound.
+        /// Reads the keys from `start` to just before `end`, like [`get_prefix`](Self::get_prefix). The end `"\0"` sets no bound,
+        /// and an empty end selects only `start`.
         $($visibility)? fn range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> $crate::ReadCall<'_, $crate::Listing> {
             $crate::backend::read(self, $crate::backend::RangeQuery::range(start, end))
         }
@@ -45,7 +46,7 @@ macro_rules! store_calls {
             $crate::backend::delete(self, $crate::backend::prefix_deletion(prefix.as_ref()))
         }
 
-        /// Deletes the keys from `start` to just before `end`, atomically.
+        /// Deletes the keys from `start` to just before `end`, atomically. The bounds are those of [`range`](Self::range).
         $($visibility)? fn delete_range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> $crate::DeleteCall<'_> {
             $crate::backend::delete(self, Ok($crate::backend::DeleteRange::range(start, end)))
         }

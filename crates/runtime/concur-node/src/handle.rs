@@ -281,7 +281,7 @@ impl<M: StateMachine> Handle<M> {
     /// Calls `read_state` with the state, at a [`Level`]. A level that needs a read token, such as `causal`, is served as `strong`.
     ///
     /// In a partial order a strong (linearizable) read covers one key. A strong read waits for the locks on the keys that `footprint`
-    /// names, and [`Footprint::Everything`] names none: to read a whole store that is in a transaction scope, pass `cross_txn::all_keys()`.
+    /// names, and [`Footprint::Everything`] names none: read a store that is in a transaction scope with its own calls.
     ///
     /// # Errors
     ///

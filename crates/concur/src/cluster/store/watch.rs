@@ -69,5 +69,5 @@ fn to_batch(namespace: &Arc<str>, history: Option<Epoch>, update: WatchUpdate) -
 fn member_gone(reason: impl Display) -> ClientError {
     let message =
         format!("this member no longer serves the watch: {reason}. Continue at another, with `Watch::after` and `Watcher::cursor`");
-    ClientError::Refused(Failure::new(ErrorCause::Unavailable, message))
+    ClientError::Refused(message.into())
 }

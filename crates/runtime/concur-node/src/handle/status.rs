@@ -84,7 +84,7 @@ pub struct GroupStatus {
     pub term: u64,
     /// The number of applied instances.
     pub executed: u64,
-    /// The exact applied position. A read with [`Consistency::After`](super::Consistency::After) this position sees all of it, on any member.
+    /// The exact applied position.
     pub applied: Frontier,
     /// The number of applied instances that the engine has stored durably.
     pub stored: u64,
