@@ -46,9 +46,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     lease.revoke().await?;
 
     store.put("colour", "green").await?;
-    let token = store.client().token().to_string();
+    let token = store.token().to_string();
     let reader = Store::open(options)?;
-    reader.client().merge_token(&token.parse()?)?;
+    reader.merge_token(&token.parse()?)?;
     let colour = reader.get("colour").level(Level::Causal).await?.ok_or("no colour")?;
     println!("{}", colour.value.escape_ascii()); // green
 

@@ -19,6 +19,7 @@ use crate::transaction::{Ticket, WriteClaims};
 use bytes::Bytes;
 use concur_base::ReadOptions;
 use concur_base::{Confirmation, HistoryMismatch, Level, ReadToken};
+use concur_base::{Epoch, GroupId};
 use concur_kv::keyspace::KeyspaceMap;
 use concur_kv_api::{Stamp, Stamped};
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -147,6 +148,11 @@ impl Client {
 
     pub(crate) fn bound_history(&self) -> Option<&History> {
         self.bound_history.as_ref()?.get()
+    }
+
+    /// The history as a watch's cursor records it. A namespace's name may be reused, in this cluster or another, but not a shard's.
+    pub(crate) fn cursor_history(&self, token: &ReadToken, group: GroupId) -> Option<Epoch> {
+        if self.inner.shard_map.get().is_some() { token.history_of(group) } else { token.unique_history_of(group) }
     }
 
     /// A member rejects the namespace's id before it looks at the history.

@@ -34,7 +34,7 @@ impl Store {
     ///
     /// [`ClientError::Refused`] if the namespace is below feature level 4; otherwise as for [`execute`](Self::execute). With auth enabled,
     /// the user needs the `root` role. It is also refused if the key ends in `/` and has no version, but live keys begin with it.
-    pub async fn erase(&self, key: impl Into<Bytes>) -> Result<Erased, ClientError> {
+    pub async fn erase(&self, key: impl AsRef<[u8]>) -> Result<Erased, ClientError> {
         self.erase_range(key, Bytes::new()).await
     }
 
@@ -43,8 +43,8 @@ impl Store {
     /// # Errors
     ///
     /// As for [`erase`](Self::erase).
-    pub async fn erase_prefix(&self, prefix: impl Into<Bytes>) -> Result<Erased, ClientError> {
-        let range = prefix_deletion(&prefix.into())?;
+    pub async fn erase_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Erased, ClientError> {
+        let range = prefix_deletion(prefix.as_ref())?;
         self.erase_range(range.key, range.range_end).await
     }
 
@@ -53,8 +53,8 @@ impl Store {
     /// # Errors
     ///
     /// As for [`erase`](Self::erase).
-    pub async fn erase_range(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Result<Erased, ClientError> {
-        let erased = self.erase_without_warnings(key.into(), range_end.into()).await?;
+    pub async fn erase_range(&self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> Result<Erased, ClientError> {
+        let erased = self.erase_without_warnings(Bytes::copy_from_slice(key.as_ref()), Bytes::copy_from_slice(range_end.as_ref())).await?;
         tracing::warn!("`Store::erase` discards the store's whole history; with `Admin::erase_within`, readers keep their recent history");
         Ok(erased)
     }

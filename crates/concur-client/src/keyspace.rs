@@ -1,5 +1,6 @@
 //! [`Keyspace`]: one name over many stores.
 
+mod backend;
 mod locks;
 mod names;
 mod pages;
@@ -12,20 +13,18 @@ pub use pages::Pages;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::error::failure_in;
 use crate::retry::outage::retry_if_lazy;
-use crate::transaction::function::put_with_ttl;
-use crate::transaction::view::Source;
-use crate::{ClientError, Level, Options, ReadOptions, Stamped, Store, Watch};
+use crate::{ClientError, Level, Options, ReadOptions, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::WatchCursor;
-use concur_kv::{DeleteRange, DeleteReply, KeyValue, Put, PutReply, RangeAnswer, RangeQuery, Revision, Txn};
-use concur_kv_api::backend::{Backend, Batches, MISMATCHED_REPLY, Response, at_level, into_reads, listing};
-use concur_kv_api::{KeyValueStore, Listing, TxnResult};
+use concur_kv::{DeleteRange, DeleteReply, RangeAnswer, RangeQuery, Txn};
+use concur_kv_api::Listing;
+use concur_kv_api::backend::{Backend, MISMATCHED_REPLY, at_level, into_reads, listing};
 use router::{Router, try_join_all};
 use std::sync::Arc;
 
 /// A client of a keyspace, which routes each key to a *shard*: by its prefix, and then by a hash of its `{tag}` or of the whole key.
 ///
-/// It has the calls of every [`KeyValueStore`]. It logs in to a shard when it first needs it. Keys, range bounds and credentials go only to
+/// It has the calls of every [`KeyValueStore`](crate::KeyValueStore). It logs in to a shard when it first needs it. Keys, range bounds and credentials go only to
 /// the members of the shards concerned. Clones share all state.
 ///
 /// - Revisions compare only within a shard, so the revision of a merged result is 0.
@@ -133,76 +132,9 @@ impl Keyspace {
         self.router.with_map(&[(&range.key, &range.range_end)], |map| Pages::open(&self.router, map, options, range, page_keys)).await
     }
 
-    async fn read_range(&self, options: ReadOptions, range: RangeQuery) -> Result<Listing, ClientError> {
-        let pages = self.open_pages(options, &range, u32::MAX).await?;
-        if pages.level() != Level::Strong {
-            return pages.collect().await;
-        }
-
-        let atomic_listing = match pages.is_snapshot(&range).await {
-            Ok(true) => return pages.collect().await,
-            Ok(false) => self.range_atomic(range).await,
-            Err(error) => Err(error),
-        };
-        match atomic_listing {
-            Err(error) if options.degrade && error.is_transient() => {
-                let mut listing = pages.collect().await?;
-                listing.level = Level::Eventual;
-                Ok(listing)
-            }
-            result => result,
-        }
-    }
-
-    /// Deletes a range at one instant, as a transaction that also reads it.
-    async fn delete_atomically(&self, delete: DeleteRange) -> Result<DeleteReply, ClientError> {
-        let read = RangeQuery { count_only: !delete.prev_kv, ..RangeQuery::range(&delete.key, &delete.range_end) };
-        let (previous, _) = self.read_in_txn(Txn::default().then([read]).then([DeleteRange { prev_kv: false, ..delete }])).await?;
-        Ok(DeleteReply { deleted: previous.count, prev_kvs: previous.kvs, ..DeleteReply::default() })
-    }
-
     /// Runs a transaction with one read, and returns that.
     async fn read_in_txn(&self, txn: Txn) -> Result<(RangeAnswer, WatchCursor), ClientError> {
         let (result, cursor) = Box::pin(txn::run(&self.router, &txn)).await?;
         Ok((into_reads(result)?.pop().ok_or(MISMATCHED_REPLY)?, cursor))
-    }
-}
-
-impl KeyValueStore for Keyspace {}
-
-impl Backend for Keyspace {
-    fn send_get(&self, options: ReadOptions, query: RangeQuery) -> Response<'_, Stamped<Option<KeyValue>>> {
-        Box::pin(async move {
-            self.router.with_shard(&query.key, |client| async { Store::of(client).send_get(options, query.clone()).await }).await
-        })
-    }
-
-    fn send_range(&self, options: ReadOptions, query: RangeQuery) -> Response<'_, Listing> {
-        Box::pin(self.read_range(options, query))
-    }
-
-    fn send_put(&self, put: Put) -> Response<'_, PutReply> {
-        Box::pin(async move { self.router.with_shard(&put.key, |client| async { Store::of(client).send_put(put.clone()).await }).await })
-    }
-
-    fn send_put_with_ttl(&self, put: Put, ttl_s: i64) -> Response<'_, Revision> {
-        Box::pin(put_with_ttl(Source::Keyspace(self.router.clone()), self.router.deadline(), put, ttl_s))
-    }
-
-    fn send_delete(&self, delete: DeleteRange) -> Response<'_, DeleteReply> {
-        if !delete.range_end.is_empty() {
-            return Box::pin(self.delete_atomically(delete));
-        }
-        Box::pin(async move {
-            self.router.with_shard(&delete.key, |client| async { Store::of(client).send_delete(delete.clone()).await }).await
-        })
-    }
-
-    fn send_txn(&self, txn: Txn) -> Response<'_, TxnResult> {
-        Box::pin(async move { Ok(txn::run(&self.router, &txn).await?.0) })
-    }
-
-    fn send_watch(&self, watch: Watch) -> Response<'_, (Batches, WatchCursor)> {
-        Box::pin(watcher::open(&self.router, watch))
     }
 }

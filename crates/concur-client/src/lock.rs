@@ -237,8 +237,8 @@ impl Lock {
     /// # Errors
     ///
     /// As for [`Store::txn`].
-    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let Some(txn) = self.sequencer.proclaim(value.into()) else { return Ok(false) };
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<bool, ClientError> {
+        let Some(txn) = self.sequencer.proclaim(Bytes::copy_from_slice(value.as_ref())) else { return Ok(false) };
         match self.bound_store().run_txn(txn).await {
             Err(error) if is_history_ended(&error) => Ok(false),
             result => Ok(result?.value.succeeded),
@@ -300,7 +300,7 @@ impl Store {
     /// # Errors
     ///
     /// Any error of [`Store::lease`], [`Store::txn`] or [`Store::get`].
-    pub async fn lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
+    pub async fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
         self.acquire(key, LockOptions::new(ttl)).await.map_err(LockError::into_client_error)
     }
 
@@ -309,7 +309,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`lock`](Self::lock).
-    pub async fn try_lock(&self, key: impl Into<Bytes>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
+    pub async fn try_lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
         match self.acquire(key, LockOptions::new(ttl).with_wait_time(Duration::ZERO)).await {
             Err(LockError::Busy) => Ok(None),
             result => result.map(Some).map_err(LockError::into_client_error),
@@ -326,8 +326,8 @@ impl Store {
     /// [`LockError::Busy`], [`LockError::LimitConflict`], or any error of [`Store::lease`] or [`Store::txn`]. Once the cluster has
     /// answered, or if the client is [lazy](crate::Options::lazy), transient errors are retried until the wait time has passed.
     /// [`ClientError::Refused`] if the lock's keys could span several shards of a keyspace. After a denial, the log names those keys.
-    pub async fn acquire(&self, name: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
-        self.acquire_until(&name.into(), &options, options.deadline()).await
+    pub async fn acquire(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock, LockError> {
+        self.acquire_until(&Bytes::copy_from_slice(name.as_ref()), &options, options.deadline()).await
     }
 
     pub(crate) async fn acquire_until(&self, name: &Bytes, options: &LockOptions, deadline: Option<Instant>) -> Result<Lock, LockError> {

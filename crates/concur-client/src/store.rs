@@ -1,5 +1,6 @@
 //! [`Store`]: typed commands and queries for a key-value namespace.
 
+mod backend;
 pub(crate) mod cache;
 pub(crate) mod undelete;
 
@@ -9,23 +10,16 @@ use crate::error::ClientError;
 use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::attempt::QueryCost;
-use crate::retry::random_nonzero;
-use crate::transaction::function::put_with_ttl;
-use crate::transaction::function_run::record_plain_command;
-use crate::transaction::view::Source;
-use crate::watch::ResumingWatch;
-use crate::watch::read_ahead::ReadAhead;
-use concur_base::{Confirmation, Epoch, Level, ReadOptions, Wire};
-use concur_kv::keyspace::WatchCursor;
-use concur_kv::{Answer, Command, LeaseId, Put, Query, Reply, Revision};
-use concur_kv_api::backend::{Batches, SingleStore, at_level, decode_answer, decode_reply};
-use concur_kv_api::{KeyValueStore, Stamped, Watch};
+use concur_base::{Confirmation, HistoryMismatch, Level, ReadOptions, ReadToken, Wire};
+use concur_kv::{Answer, Command, Query, Reply};
+use concur_kv_api::Stamped;
+use concur_kv_api::backend::{SingleStore, at_level, decode_answer};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A client of a key-value namespace. Open it once, and clone it into your tasks.
 ///
-/// It has the calls of every [`KeyValueStore`], and repeats them safely at other members until [`Options::timeout`]. It adds
+/// It has the calls of every [`KeyValueStore`](crate::KeyValueStore), and repeats them safely at other members until [`Options::timeout`]. It adds
 /// [leases](Self::lease), [locks](Self::lock), [transaction functions](Self::run), [caches](Self::cache) and the
 /// [recipes](crate::recipes).
 ///
@@ -170,6 +164,21 @@ impl Store {
         self.run_query(at_level(level), query).await
     }
 
+    /// The positions that this store and its clones have read and written. Another store sees at least as much once it has
+    /// [merged](Self::merge_token) the token, which converts to and from text.
+    pub fn token(&self) -> ReadToken {
+        self.client.token()
+    }
+
+    /// Merges a read token, so that later reads at the levels that use one see at least its positions.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::merge_token`].
+    pub fn merge_token(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
+        self.client.merge_token(token)
+    }
+
     pub(crate) async fn query_within(
         &self,
         options: ReadOptions,
@@ -182,49 +191,5 @@ impl Store {
             Ok(Stamped { value: decode_answer(&value)?, stamp })
         };
         self.client.inner.with_login(deadline, read).await
-    }
-}
-
-impl KeyValueStore for Store {}
-
-impl SingleStore for Store {
-    fn namespace_name(&self) -> &str {
-        self.client.namespace()
-    }
-
-    fn latest_history(&self) -> Option<Epoch> {
-        self.client.inner.token_tracker.latest_history()
-    }
-
-    async fn run_command(&self, command: Command) -> Result<(Stamped<Reply>, Option<Confirmation>), ClientError> {
-        let command = match command {
-            // A collision of random IDs is practically impossible.
-            Command::LeaseGrant { id: LeaseId(0), ttl_s } => {
-                Command::LeaseGrant { id: LeaseId((random_nonzero() >> 1).max(1) as i64), ttl_s }
-            }
-            command => command,
-        };
-        let (encoded, deadline) = (command.to_bytes(), self.client.deadline());
-        let execute = || async {
-            let (Stamped { value, stamp }, confirmation) = self.client.execute_until(encoded.clone(), deadline).await?;
-            Ok((Stamped { value: decode_reply(&value)?, stamp }, confirmation))
-        };
-        let (reply, confirmation) = self.client.inner.with_login(deadline, execute).await?;
-        record_plain_command(self.client.namespace(), &command, &reply.value);
-        Ok((reply, confirmation))
-    }
-
-    fn run_query(&self, options: ReadOptions, query: Query) -> impl Future<Output = Result<Stamped<Answer>, ClientError>> + Send {
-        self.query_within(options, query, None)
-    }
-
-    async fn run_put_with_ttl(&self, put: Put, ttl_s: i64) -> Result<Revision, ClientError> {
-        put_with_ttl(Source::Store(self.client.clone()), self.client.deadline(), put, ttl_s).await
-    }
-
-    async fn run_watch(&self, watch: Watch) -> Result<(Batches, WatchCursor), ClientError> {
-        let mut read_ahead = ReadAhead::new(watch.cursor.clone().unwrap_or_default());
-        read_ahead.add(ResumingWatch::open(self.client.clone(), watch).await?);
-        Ok(read_ahead.finish())
     }
 }

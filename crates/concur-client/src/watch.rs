@@ -155,9 +155,9 @@ impl ResumingWatch {
         Revision(next_revision.0.saturating_sub(1))
     }
 
-    /// The history in which the watch began.
-    pub(crate) fn history(&self) -> Option<Epoch> {
-        self.history.history_of(GroupId(self.namespace_id))
+    /// The history in which the watch began, as its cursor records it.
+    fn history(&self) -> Option<Epoch> {
+        self.client.cursor_history(&self.history, GroupId(self.namespace_id))
     }
 
     /// The next changes from the current stream; `None` once that stream has ended.

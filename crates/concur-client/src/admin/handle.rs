@@ -183,7 +183,7 @@ impl Admin {
         view.namespace(namespace).and_then(|namespace| namespace.blocked.clone()).map_or(Ok(()), |reason| Err(Error::failed(reason)))
     }
 
-    /// Reads the audit log, which [`History`](concur_directory::History) replays and judges, and the cluster's state at its end.
+    /// Reads the audit log, and the cluster's state at its end.
     ///
     /// # Errors
     ///

@@ -13,7 +13,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`acquire`](Self::acquire).
-    pub async fn lock(&self, name: impl Into<Bytes>, ttl: Duration) -> Result<Lock, ClientError> {
+    pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
         self.acquire(name, LockOptions::new(ttl)).await.map_err(LockError::into_client_error)
     }
 
@@ -22,7 +22,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`acquire`](Self::acquire).
-    pub async fn try_lock(&self, name: impl Into<Bytes>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock>, ClientError> {
         match self.acquire(name, LockOptions::new(ttl).with_wait_time(Duration::ZERO)).await {
             Err(LockError::Busy) => Ok(None),
             result => result.map(Some).map_err(LockError::into_client_error),
@@ -34,8 +34,8 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`shard`](Self::shard) and [`Store::acquire`].
-    pub async fn acquire(&self, name: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
-        let name: &Bytes = &name.into();
+    pub async fn acquire(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock, LockError> {
+        let name: &Bytes = &Bytes::copy_from_slice(name.as_ref());
         let options = &options;
         let deadline = options.deadline();
 
@@ -54,8 +54,8 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`acquire`](Self::acquire).
-    pub async fn campaign(&self, name: impl Into<Bytes>, value: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
-        self.acquire(name, options.exclusive_with(value.into())).await
+    pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock, LockError> {
+        self.acquire(name, options.exclusive_with(Bytes::copy_from_slice(value.as_ref()))).await
     }
 
     /// Like [`Store::lead`], in the shard of the name.
@@ -65,16 +65,16 @@ impl Keyspace {
     /// As for that method and [`acquire`](Self::acquire).
     pub async fn lead<T, F>(
         &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
         options: LockOptions,
         function: impl FnMut(Arc<Lock>) -> F,
     ) -> Result<T, LockError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let name: Bytes = name.into();
-        let value: Bytes = value.into();
+        let name: Bytes = Bytes::copy_from_slice(name.as_ref());
+        let value: Bytes = Bytes::copy_from_slice(value.as_ref());
         lead(|| self.campaign(name.clone(), value.clone(), options.clone()), function).await
     }
 
@@ -83,8 +83,8 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for that method and [`get`](Self::get).
-    pub async fn leader(&self, name: impl Into<Bytes>) -> Result<Option<Leader>, ClientError> {
-        let name: &Bytes = &name.into();
+    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Leader>, ClientError> {
+        let name: &Bytes = &Bytes::copy_from_slice(name.as_ref());
         self.router.with_shard(name, |client| async move { Store::of(client).leader(name.clone()).await }).await
     }
 
@@ -93,8 +93,8 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`shard`](Self::shard), and [`ClientError::Refused`] if the name could span several shards.
-    pub async fn observe(&self, name: impl Into<Bytes>) -> Result<LeaderObserver, ClientError> {
-        let name: Bytes = name.into();
+    pub async fn observe(&self, name: impl AsRef<[u8]>) -> Result<LeaderObserver, ClientError> {
+        let name: Bytes = Bytes::copy_from_slice(name.as_ref());
         let store = self.shard(name.clone()).await?;
         store.check_single_shard(&name).await?;
         Ok(store.observe(name))

@@ -19,7 +19,7 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<(TxnResult, WatchC
     check_part_size(txn).map_err(|error| match error {
         CrossError::Store(error) => error.into(),
         CrossError::PartTooLarge => refused(error),
-        _ => refused("a keyspace's transaction has conditions, then reads, then writes; only a single shard's can have a failure branch, nesting, a past revision or prev_kv"),
+        _ => refused("a keyspace's transaction has conditions, then reads, then writes; for a failure branch, nesting, a past revision or prev_kv, send it to the store of one shard"),
     })?;
     let ranges: Vec<_> =
         txn.compare.iter().map(|compare| (&compare.key, &compare.range_end)).chain(txn.success.iter().map(bounds)).collect();

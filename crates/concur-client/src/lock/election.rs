@@ -54,8 +54,8 @@ impl Store {
     /// # Errors
     ///
     /// As for [`acquire`](Self::acquire).
-    pub async fn campaign(&self, name: impl Into<Bytes>, value: impl Into<Bytes>, options: LockOptions) -> Result<Lock, LockError> {
-        self.acquire(name, options.exclusive_with(value.into())).await
+    pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock, LockError> {
+        self.acquire(name, options.exclusive_with(Bytes::copy_from_slice(value.as_ref()))).await
     }
 
     /// The current leader of an election: its first candidate. That candidate may not know it yet.
@@ -64,13 +64,13 @@ impl Store {
     ///
     /// As for [`query`](Self::query), and [`ClientError::Refused`] in a namespace that is ordered per key, or for a name that could
     /// span several shards.
-    pub async fn leader(&self, name: impl Into<Bytes>) -> Result<Option<Leader>, ClientError> {
-        Ok(self.find_leader(&name.into()).await?.0)
+    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Leader>, ClientError> {
+        Ok(self.find_leader(&Bytes::copy_from_slice(name.as_ref())).await?.0)
     }
 
     /// Follows the leader of an election.
-    pub fn observe(&self, name: impl Into<Bytes>) -> LeaderObserver {
-        LeaderObserver { store: self.clone(), name: name.into(), reported: None }
+    pub fn observe(&self, name: impl AsRef<[u8]>) -> LeaderObserver {
+        LeaderObserver { store: self.clone(), name: Bytes::copy_from_slice(name.as_ref()), reported: None }
     }
 
     async fn find_leader(&self, name: &Bytes) -> Result<(Option<Leader>, Wakeup), ClientError> {

@@ -46,16 +46,16 @@ impl Store {
     /// ```
     pub async fn lead<T, F>(
         &self,
-        name: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
         options: LockOptions,
         function: impl FnMut(Arc<Lock>) -> F,
     ) -> Result<T, LockError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let name: Bytes = name.into();
-        let value: Bytes = value.into();
+        let name: Bytes = Bytes::copy_from_slice(name.as_ref());
+        let value: Bytes = Bytes::copy_from_slice(value.as_ref());
         lead(|| self.campaign(name.clone(), value.clone(), options.clone()), function).await
     }
 }

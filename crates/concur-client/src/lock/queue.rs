@@ -50,8 +50,8 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn lock_queue(&self, name: impl Into<Bytes>, limit: usize) -> Result<LockQueue, ClientError> {
-        let (name, mut window_keys) = (name.into(), limit.saturating_add(1).min(SCAN_ITEMS_MAX));
+    pub async fn lock_queue(&self, name: impl AsRef<[u8]>, limit: usize) -> Result<LockQueue, ClientError> {
+        let (name, mut window_keys) = (Bytes::copy_from_slice(name.as_ref()), limit.saturating_add(1).min(SCAN_ITEMS_MAX));
         let mut queue = loop {
             match self.read_queue(&name, window_keys).await {
                 // Other keys under `name/` have filled the window.

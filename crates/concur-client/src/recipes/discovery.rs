@@ -71,8 +71,8 @@ impl Service {
     ///
     /// As for [`Store::execute`], but a [lazy](crate::Options::lazy) client waits through an outage. [`ClientError::Refused`] if the name
     /// could span several shards of a keyspace. After a denial, the log names the instance's key.
-    pub async fn register(&self, id: &str, value: impl Into<Bytes>, ttl: Duration) -> Result<Registration, ClientError> {
-        let (store, key, value) = (self.store.clone(), self.instances.child(id), value.into());
+    pub async fn register(&self, id: &str, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Registration, ClientError> {
+        let (store, key, value) = (self.store.clone(), self.instances.child(id), Bytes::copy_from_slice(value.as_ref()));
         let (lease, revision) = retry_if_lazy(store.options(), None, || self.add_instance(&key, &value, ttl)).await?;
         let (error_sender, last_error) = watch::channel(None);
         let (stop, stopped) = oneshot::channel();

@@ -56,8 +56,8 @@ impl DocumentVersion {
 
 impl Store {
     /// The document at `key`.
-    pub fn document(&self, key: impl Into<Bytes>) -> Document {
-        Document { store: self.clone(), key: Keys::single(key) }
+    pub fn document(&self, key: impl AsRef<[u8]>) -> Document {
+        Document { store: self.clone(), key: Keys::single(Bytes::copy_from_slice(key.as_ref())) }
     }
 }
 

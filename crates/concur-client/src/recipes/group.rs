@@ -69,8 +69,8 @@ impl Group {
     ///
     /// [`ClientError::Refused`] in a namespace that is ordered per key, or as for [`Store::txn`]. Once the cluster has answered, this waits
     /// through outages.
-    pub async fn join(&self, id: &str, data: impl Into<Bytes>, ttl: Duration) -> Result<Membership, ClientError> {
-        let (key, data) = (self.members.child(id), data.into());
+    pub async fn join(&self, id: &str, data: impl AsRef<[u8]>, ttl: Duration) -> Result<Membership, ClientError> {
+        let (key, data) = (self.members.child(id), Bytes::copy_from_slice(data.as_ref()));
         require_total_order(&self.store, &key, "group").await?;
         loop {
             let lease = retry(|| self.store.lease(ttl)).await?;

@@ -103,9 +103,15 @@ impl TokenTracker {
 
     /// The history of the latest response, unless the client has followed its namespace since.
     pub(crate) fn latest_history(&self) -> Option<Epoch> {
+        let (token, group) = self.latest_response()?;
+        token.history_of(group)
+    }
+
+    /// The token of the latest response, and the namespace's latest id.
+    pub(crate) fn latest_response(&self) -> Option<(ReadToken, GroupId)> {
         let state = self.lock();
         let (_, latest_id) = state.namespace_ids?;
-        ReadToken::from_bytes(&Bytes::copy_from_slice(&state.last_response)).ok()?.history_of(GroupId(latest_id))
+        Some((ReadToken::from_bytes(&Bytes::copy_from_slice(&state.last_response)).ok()?, GroupId(latest_id)))
     }
 
     /// Follows the epoch at which the history of the latest response began.

@@ -101,11 +101,11 @@ impl Store {
     /// [`ClientError::Options`] if `staleness_max` or `bytes_max` is zero, or the prefix exceeds `bytes_max`.
     /// [`ClientError::Refused`] in a [shard](crate::Keyspace::shard), if others may have keys with the prefix. Otherwise any error of
     /// [`Store::range`] or [`Store::watch`], but a [lazy](crate::Options::lazy) client waits through an outage.
-    pub async fn cache(&self, prefix: impl Into<Bytes>, options: CacheOptions) -> Result<Cache, ClientError> {
+    pub async fn cache(&self, prefix: impl AsRef<[u8]>, options: CacheOptions) -> Result<Cache, ClientError> {
         if options.staleness_max.is_zero() || options.bytes_max == 0 {
             return Err(ClientError::Options("`staleness_max` and `bytes_max` must be greater than zero".into()));
         }
-        let (prefix, client_options) = (prefix.into(), &self.client().inner.options);
+        let (prefix, client_options) = (Bytes::copy_from_slice(prefix.as_ref()), &self.client().inner.options);
         self.check_whole_prefix(&prefix)?;
         let (sender, state) = watch::channel(CacheState::default());
         let updater =

@@ -36,8 +36,8 @@ impl Store {
     ///
     /// [`ClientError::Refused`] if the history is compacted or erased, also by an erasure that waits for its purge, or has no
     /// such deletion. Otherwise as for [`txn`](Self::txn).
-    pub async fn undelete(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>, revision: Revision) -> Result<Undeleted, ClientError> {
-        let range = RangeQuery { key: key.into(), range_end: range_end.into(), revision, ..RangeQuery::default() };
+    pub async fn undelete(&self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>, revision: Revision) -> Result<Undeleted, ClientError> {
+        let range = RangeQuery { revision, ..RangeQuery::range(key, range_end) };
         let mut counts = Undeleted::default();
         match self.restore_range(range, &mut counts).await {
             Err(ClientError::Store(KvError::Compacted) | ClientError::Compacted { .. }) => Err(ClientError::Refused(

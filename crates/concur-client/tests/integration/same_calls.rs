@@ -2,6 +2,8 @@
 
 use crate::admin::{create_keyspace, start_sole_member};
 use bytes::Bytes;
+use concur_client::admin::Goal;
+use concur_client::directory::{DirectoryRequest, NewNamespace, Placement, Survival};
 use concur_client::kv::{Compare, DeleteRange, KeyValue, KvError, LeaseId, Put, RangeQuery, Revision, Txn};
 use concur_client::{ClientError, ErrorCause, KeyValueStore, Keyspace, Level, MemberClients, Options, Store, Watch, WatchCursor, Watcher};
 use concur_testkit::TIMEOUT;
@@ -49,7 +51,7 @@ async fn put_swap_range_and_watch(store: impl KeyValueStore, prefix: &str) {
     assert_eq!(store.get(key("missing")).await.unwrap(), None);
 
     let listing = store.get_prefix(prefix).await.unwrap();
-    assert_eq!(values(&listing.kvs), [&b"book"[..], b"b", b"c", b"d"]);
+    assert_eq!(values(&listing), [&b"book"[..], b"b", b"c", b"d"]);
     assert_eq!(listing.level, Level::Strong);
     let last_two = store.range(key("b"), key("z")).descending().limit(2).level(Level::Causal).await.unwrap();
     assert_eq!(values(&last_two.kvs), [b"d", b"c"]);
@@ -123,6 +125,22 @@ async fn key_with_a_ttl_expires() {
     check_each_kind!(expire_a_key);
 }
 
+async fn swap_a_key_with_a_ttl(store: impl KeyValueStore, prefix: &str) {
+    let key = format!("{prefix}counter");
+    store.put(&key, "1").ttl(Duration::from_hours(1)).await.unwrap();
+    let counter = store.get(&key).await.unwrap().unwrap();
+    assert_ne!(counter.lease, LeaseId::NONE);
+
+    let swap = Txn::when([Compare::unchanged(&counter)]).then([Put::new(&key, "2").keep_lease()]);
+    assert!(store.txn(swap).await.unwrap().succeeded);
+    assert_eq!(store.get(&key).await.unwrap().unwrap().lease, counter.lease);
+}
+
+#[tokio::test]
+async fn swap_keeps_a_ttl_on_request() {
+    check_each_kind!(swap_a_key_with_a_ttl);
+}
+
 async fn refuse_mistakes(store: impl KeyValueStore, prefix: &str) {
     let key = format!("{prefix}kept");
     store.put(&key, "value").await.unwrap();
@@ -137,6 +155,7 @@ async fn refuse_mistakes(store: impl KeyValueStore, prefix: &str) {
     for error in refusals {
         assert!(matches!(error, ClientError::Refused(_)), "{error}");
     }
+    assert_eq!(store.watch(Watch::key("")).await.unwrap_err(), KvError::EmptyKey.into());
     assert_eq!(store.delete_range("", "\0").await.unwrap_err(), KvError::EmptyKey.into());
     assert_eq!(store.txn(Txn::default().then([DeleteRange::prefix("")])).await.unwrap_err(), KvError::EmptyKey.into());
     assert_eq!(store.put(&key, "").lease(LeaseId(7)).await.unwrap_err().error_cause(), ErrorCause::LeaseNotFound);
@@ -164,6 +183,49 @@ async fn watch_follows_a_listing_of_a_past_revision_from_another_kind_of_store()
     let [own_stamp, remote_stamp] = [embedded.get("k"), client.get("k")].map(|read| async { read.stamped().await.unwrap().stamp });
     let (own_stamp, remote_stamp) = (own_stamp.await, remote_stamp.await);
     assert_eq!((own_stamp.name, own_stamp.node, own_stamp.region), (remote_stamp.name, remote_stamp.node, remote_stamp.region));
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn cursor_is_refused_by_a_later_namespace_of_the_same_name() {
+    let (cluster, admin) = start_sole_member().await;
+    let member = &cluster.members()[0];
+    let mut earlier_listing = None;
+    for put_count in [3, 8] {
+        let mut namespace = NewNamespace::new("orders");
+        namespace.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
+        let view = admin.send(DirectoryRequest::create_namespace(namespace)).await.unwrap();
+        let view = admin.wait_for(Goal::NamespaceStarted("orders"), view, Some(TIMEOUT)).await.unwrap();
+        let id = view.namespace("orders").unwrap().id;
+
+        let client = Store::open(Options { timeout: TIMEOUT, ..member.client_options("orders") }).unwrap();
+        for number in 0..put_count {
+            client.put(number.to_string(), "").await.unwrap();
+        }
+        if let Some(listing) = earlier_listing.replace(client.get_prefix("").await.unwrap()) {
+            let watch = Watch::prefix("").after(&listing);
+            for result in [client.watch(watch.clone()).await, member.store("orders").unwrap().watch(watch).await] {
+                assert_eq!(result.unwrap_err().error_cause(), ErrorCause::HistoryMismatch);
+            }
+            break;
+        }
+
+        let view = admin.send(DirectoryRequest::remove_namespace("orders", false)).await.unwrap();
+        admin.wait_for(Goal::NamespaceErased { name: "orders", id, force: false }, view, Some(TIMEOUT)).await.unwrap();
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn cursor_of_a_watch_from_a_future_revision_starts_there() {
+    let (cluster, _) = start_sole_member().await;
+    let member = &cluster.members()[0];
+    let (embedded, client) = (member.store("default").unwrap(), Store::open(member.client_options("default")).unwrap());
+
+    let watch = Watch::key("k").starting_at(Revision(5000));
+    for watcher in [embedded.watch(watch.clone()).await, client.watch(watch).await] {
+        assert_eq!(watcher.unwrap().cursor().start_revision("default"), Some(Revision(5000)));
+    }
     cluster.stop().await.unwrap();
 }
 

@@ -73,7 +73,7 @@ struct StoreInner {
 #[derive(Debug, Default)]
 struct Position {
     token: ReadToken,
-    /// The history of the latest response.
+    /// The history of the latest response, as a cursor records it.
     history: Option<Epoch>,
 }
 
@@ -172,7 +172,7 @@ impl Store {
     fn record_response(&self, reply: handle::Reply, token: &ReadToken, level: Level) -> Stamped<Bytes> {
         let StoreInner { namespace, group, member_name, region, service, .. } = &*self.inner;
         let mut position = self.position();
-        position.history = token.history_of(*group);
+        position.history = token.unique_history_of(*group);
         // A token from another history is left unchanged, so that the levels that use it keep rejecting it.
         let _ = position.token.merge_response(token);
         drop(position);

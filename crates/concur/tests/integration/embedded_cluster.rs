@@ -401,3 +401,22 @@ fn deletions_survive_restart_without_change_tracking() {
         }
     });
 }
+
+#[tokio::test]
+async fn cursor_of_an_idle_watch_follows_the_store() {
+    let members = vec![Member::new("n1", concur_testkit::free_address(), concur_testkit::free_address())];
+    let options = concur::ServeOptions { notify_interval: Some(Duration::from_millis(100)), ..Default::default() };
+    let directory = concur_testkit::TempDir::new("idle-watch");
+    let system = System { quorum_size: 1, members, data_dir: directory.join("n1"), ..System::default() };
+    let member = system.member("n1").options(options).start().await.unwrap();
+    let store = member.store("default").unwrap();
+    let mut watcher = store.watch(Watch::key("idle")).await.unwrap();
+    let revision = retry_until_ok(|| store.put("other", "")).await.revision;
+
+    let deadline = Instant::now() + TIMEOUT;
+    while watcher.cursor().start_revision("default") <= Some(revision) {
+        assert!(Instant::now() < deadline, "{watcher:?}");
+        assert!(tokio::time::timeout(Duration::from_millis(20), watcher.next()).await.is_err());
+    }
+    member.stop().await.unwrap();
+}

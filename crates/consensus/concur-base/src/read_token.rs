@@ -109,6 +109,13 @@ impl ReadToken {
         self.positions.get(&group).map(|entry| entry.history)
     }
 
+    /// Like [`history_of`](Self::history_of), but as a hash that also differs between clusters and between groups. Programs store it in
+    /// the cursors of watches, so it cannot change.
+    pub fn unique_history_of(&self, group: GroupId) -> Option<Epoch> {
+        let parts = [self.cluster, group.0, self.history_of(group)?.0];
+        Some(Epoch(crate::helpers::fnv1a(parts.into_iter().flat_map(u64::to_le_bytes))))
+    }
+
     fn has_other_history(&self, group: GroupId, history: Epoch) -> bool {
         let related = || self.positions.iter().find(|(other, _)| other.is_related_to(group)).map(|(_, entry)| entry);
         self.positions.get(&group).or_else(related).is_some_and(|entry| entry.history != history)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use concur_base::{Confirmation, Epoch, Level, Malformed, ReadOptions, Wire};
 use concur_kv::cross_txn::CrossError;
 use concur_kv::keyspace::WatchCursor;
-use concur_kv::{Answer, Command, DeleteReply, OpReply, Oversized, PutReply, Query, RangeAnswer, Reply, Revision, TxnReply};
+use concur_kv::{Answer, Command, DeleteReply, KvError, OpReply, Oversized, PutReply, Query, RangeAnswer, Reply, Revision, TxnReply};
 use std::fmt::Debug;
 use std::pin::Pin;
 
@@ -52,7 +52,7 @@ pub trait SingleStore: Debug + Sync {
     /// The name by which cursors know the store.
     fn namespace_name(&self) -> &str;
 
-    /// The history of the latest response.
+    /// The history of the latest response, as a cursor records it.
     fn latest_history(&self) -> Option<Epoch>;
 
     /// Applies a command. A rejection is an error.
@@ -166,6 +166,9 @@ impl<S: SingleStore> Backend for S {
 pub async fn watch(backend: &dyn Backend, watch: Watch) -> Result<Watcher, ClientError> {
     if watch.revision < Revision::CURRENT {
         return Err(ClientError::Refused(format!("a watch cannot start at the negative revision {}", watch.revision).into()));
+    }
+    if watch.key.is_empty() && watch.range_end.is_empty() {
+        return Err(KvError::EmptyKey.into());
     }
     let reports_outages = watch.reports_outages;
     let (batches, cursor) = backend.send_watch(watch).await?;

@@ -112,7 +112,8 @@ pub struct PutCall<'a> {
 impl PutCall<'_> {
     /// Makes the key expire this long after the write, rounded up to whole seconds. It excludes the other options.
     ///
-    /// The reply's revision includes the write, and is a later one if the request had to be sent again.
+    /// The reply's revision includes the write, and is a later one if the request had to be sent again. It is 0 in a namespace
+    /// that is ordered per key.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self

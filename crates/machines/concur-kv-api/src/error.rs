@@ -43,7 +43,7 @@ pub enum ClientError {
     #[error(transparent)]
     Store(#[from] KvError),
     /// The revision that a watch requested has been compacted.
-    #[error("the requested revision was compacted: watch from revision {oldest} or later")]
+    #[error("the history before revision {oldest} was compacted; read the keys again, and start a new watch")]
     Compacted {
         /// The oldest available revision.
         oldest: Revision,
@@ -267,9 +267,9 @@ pub fn history_ended() -> ClientError {
     ClientError::Refused(Failure::special(SpecialCase::HistoryEnded, ErrorCause::HistoryMismatch, message))
 }
 
-/// The error of a keyspace's page or watch whose shard has another history.
+/// The error of a page or a cursor whose store has another history.
 pub fn position_outdated(shard: &str) -> ClientError {
-    let message = format!("the position is from another history: {shard} was restored or recovered; read the keys again");
+    let message = format!("the position is from another history: {shard} was restored, recovered or replaced; read the keys again");
     ClientError::Refused(Failure::special(SpecialCase::PositionOutdated, ErrorCause::HistoryMismatch, message))
 }
 

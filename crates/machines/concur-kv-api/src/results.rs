@@ -5,8 +5,9 @@ use crate::error::write_applied;
 use concur_base::Level;
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{KeyValue, RangeAnswer, Revision};
+use std::ops::Deref;
 
-/// The keys of a range, in order. A loop over it yields each [`KeyValue`].
+/// The keys of a range, in order. It dereferences to a slice of them, and a loop over it yields each [`KeyValue`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listing {
@@ -22,6 +23,14 @@ pub struct Listing {
     pub level: Level,
     /// The position of the read, for [`Watch::after`](crate::Watch::after).
     pub cursor: WatchCursor,
+}
+
+impl Deref for Listing {
+    type Target = [KeyValue];
+
+    fn deref(&self) -> &[KeyValue] {
+        &self.kvs
+    }
 }
 
 impl IntoIterator for Listing {
@@ -63,7 +72,7 @@ pub struct TxnResult {
 }
 
 impl TxnResult {
-    /// The result of each read in the branch that ran.
+    /// The result of each read in the branch that ran, in order. Writes have no entry.
     ///
     /// # Errors
     ///

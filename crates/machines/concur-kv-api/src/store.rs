@@ -69,8 +69,8 @@ macro_rules! store_calls {
         ///
         /// # Errors
         ///
-        /// `Compacted` if the watch starts before the store's history, and `Refused` in a namespace that is ordered per key, or for a
-        /// cursor from another store or from before a restore.
+        /// `Refused` in a namespace that is ordered per key, and for a cursor from another store or from before a restore. If the watch
+        /// starts before the store's history, `Compacted` is usually the watcher's first item, and not the error of this call.
         $($visibility)? fn watch(
             &self,
             watch: $crate::Watch,

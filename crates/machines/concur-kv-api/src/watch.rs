@@ -28,7 +28,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches one key.
+    /// Watches one key. To continue exactly [`after`](Self::after) a read, read the key as a listing: `range(key, "")`.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         Self::of(RangeQuery::key(key))
     }
@@ -54,13 +54,13 @@ impl Watch {
         Self { revision, cursor: None, ..self }
     }
 
-    /// Includes the previous value in each change.
+    /// Includes the previous value in each change, unless that value has been compacted.
     pub fn with_previous(self) -> Self {
         Self { previous: true, ..self }
     }
 
     /// Yields a [transient](ClientError::is_transient) error whenever a client finds no member for the watch in time. The watch then
-    /// continues. Without this option, it waits in silence.
+    /// continues. Without this option, it waits in silence. So does a member's own store, whose watch does not need a quorum.
     pub fn report_outages(self) -> Self {
         Self { reports_outages: true, ..self }
     }

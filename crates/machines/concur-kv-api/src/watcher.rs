@@ -24,7 +24,8 @@ pub struct Change {
     pub key: Bytes,
     /// Its new value; `None` if it was deleted.
     pub value: Option<Bytes>,
-    /// The previous value, if the watch has [asked for it](crate::Watch::with_previous) and there was one. Otherwise it is empty.
+    /// The previous value, if the watch has [asked for it](crate::Watch::with_previous) and there was one. Otherwise it is empty, as it
+    /// is if the history was compacted at this change's revision.
     pub previous: Bytes,
     /// The revision of the change. The changes of one transaction in one store share it.
     pub revision: Revision,

@@ -49,9 +49,15 @@ impl Compare {
 }
 
 impl Put {
-    /// Writes a key without a lease.
+    /// Writes a key, and ends its lease or its TTL. For a conditional write with a new TTL, use a client's transaction function.
     pub fn new(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         Self { key: copy(key), value: copy(value), ..Self::default() }
+    }
+
+    /// Keeps the key's lease or its expiry. The key must exist.
+    #[must_use]
+    pub fn keep_lease(self) -> Self {
+        Self { ignore_lease: true, ..self }
     }
 }
 

@@ -1,13 +1,13 @@
 //! A put with a TTL is the commit of a transaction with one part, because no plain command has a TTL.
 
 use super::{REQUEST_TIMEOUT, Store, request_error};
-use concur_base::{Epoch, ErrorCause, Level, RESERVATION_DELAY};
+use concur_base::{Epoch, ErrorCause, Level};
 use concur_kv::cross_txn::{Age, CrossCommand, CrossError, CrossReply, Decision, Guard, LARGE_PART_LEVEL, StoreId, TxnId};
 use concur_kv::{Account, Kv, Put, Revision, Txn};
 use concur_kv_api::backend::MISMATCHED_REPLY;
 use concur_kv_api::{ClientError, Failure};
 use concur_node::random::random;
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 /// Returns the revision of the write.
 pub(super) async fn put(store: &Store, put: Put, ttl_s: i64) -> Result<Revision, ClientError> {
@@ -17,21 +17,17 @@ pub(super) async fn put(store: &Store, put: Put, ttl_s: i64) -> Result<Revision,
     let started_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let age = Age { started_ms: started_ms.max(1), nonce: random_nonce() };
 
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    while Instant::now() < deadline {
-        let id = new_id(store).await?;
-        let commit = CrossCommand::CommitGuarded { id, age, part: part.clone(), guard: guard.clone(), votes: Vec::new() };
-        let (reply, _) = store.write(commit.encode(&Account::Nobody, id.home)).await?;
-        match CrossReply::decode(&reply.value) {
-            CrossReply::Decided { decision: Decision::Committed(_), revision, .. } => return Ok(revision),
-            // This commit is the only copy of its attempt, so nothing was written.
-            CrossReply::Decided { .. } | CrossReply::Forgotten => tokio::time::sleep(RESERVATION_DELAY).await,
-            CrossReply::HistoryChanged => return Err(CrossError::HistoryChanged.into()),
-            CrossReply::Refused(error) => return Err(error.into()),
-            _ => return Err(MISMATCHED_REPLY),
-        }
+    let id = new_id(store).await?;
+    let commit = CrossCommand::CommitGuarded { id, age, part, guard, votes: Vec::new() };
+    let (reply, _) = store.write(commit.encode(&Account::Nobody, id.home)).await?;
+    match CrossReply::decode(&reply.value) {
+        CrossReply::Decided { decision: Decision::Committed(_), revision, .. } => Ok(revision),
+        // This commit is the only copy of its attempt, so nothing was written.
+        CrossReply::Decided { .. } | CrossReply::Forgotten => Err(ClientError::NotDone("other transactions hold the key".into())),
+        CrossReply::HistoryChanged => Err(CrossError::HistoryChanged.into()),
+        CrossReply::Refused(error) => Err(error.into()),
+        _ => Err(MISMATCHED_REPLY),
     }
-    Err(ClientError::NotDone(Failure::new(ErrorCause::TimedOut, "other transactions hold the key")))
 }
 
 /// The id of an attempt. The read is strong, so that the member then knows the store's history and its feature level.

@@ -19,7 +19,16 @@ pub(super) async fn open(store: &Store, watch: Watch) -> Result<(Batches, WatchC
     let history = read_history(store, watch.cursor.as_ref()).await?;
 
     let Watch { key, range_end, previous, cursor, .. } = watch;
-    let spec = WatchSpec { key, range_end, start_revision: start.0, prev_kv: previous, account: Account::Node, ..WatchSpec::default() };
+    let spec = WatchSpec {
+        key,
+        range_end,
+        start_revision: start.0,
+        prev_kv: previous,
+        account: Account::Node,
+        // Progress keeps the cursor of an idle watch ahead of compactions.
+        progress_notify: true,
+        ..WatchSpec::default()
+    };
     // The watch does not require a leader: nothing changes without one, and the watch continues once a leader is elected.
     let mut subscription = Subscription::open(&store.inner.service, spec, false).await.map_err(|error| match error {
         StoreRequestError::Busy => ClientError::NotDone(Failure::new(ErrorCause::Overloaded, error.to_string())),
@@ -29,7 +38,9 @@ pub(super) async fn open(store: &Store, watch: Watch) -> Result<(Batches, WatchC
     // The first update confirms the watch, and has no changes.
     let created = subscription.next().await.ok_or_else(|| member_gone("the member has stopped"))?;
     let mut cursor = cursor.unwrap_or_default();
-    advance_cursor(&mut cursor, &namespace, to_batch(&namespace, history, created)?.revision, history);
+    // The store may not have reached the start yet.
+    let revision = to_batch(&namespace, history, created)?.revision.max(Revision(start.0 - 1));
+    advance_cursor(&mut cursor, &namespace, revision, history);
     Ok((Box::pin(subscription.map(move |update| to_batch(&namespace, history, update))), cursor))
 }
 
