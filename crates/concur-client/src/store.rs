@@ -170,7 +170,7 @@ impl Store {
         self.client.token()
     }
 
-    /// Merges a read token, so that later reads at the levels that use one see at least its positions.
+    /// Merges a read token, so that later reads at the levels `causal` and `monotonic` see at least its positions.
     ///
     /// # Errors
     ///

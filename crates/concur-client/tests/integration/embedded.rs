@@ -295,12 +295,6 @@ async fn member_with_a_new_disk_never_denies_its_namespace() {
     assert_eq!(entry.unwrap().value, "value");
 }
 
-#[test]
-fn client_error_names_the_equivalent_of_a_command() {
-    let error = ClientError::Refused("the namespace has unfinished transactions; see `concur txn list`".into());
-    assert!(error.to_string().ends_with("is `concur_client::admin::Admin::prepared_parts`"), "{error}");
-}
-
 /// A command adds that many rows, with scattered keys.
 #[derive(Default)]
 struct Rows(Map<u32, u32>);

@@ -135,13 +135,16 @@ impl Store {
         self.position().token.clone()
     }
 
-    /// Merges a read token, so that later reads at the levels that use one see at least its positions.
+    /// Merges a read token, so that later reads at the levels that use one see at least its positions. Its writes count as this store's
+    /// own, because a program that moves to another member is still the same client.
     ///
     /// # Errors
     ///
     /// [`HistoryMismatch`] if the token belongs to a different cluster or history than this store's.
     pub fn merge_token(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
-        self.position().token.join(token)
+        let mut position = self.position();
+        position.token.join(token)?;
+        position.token.merge_response(token)
     }
 
     fn position(&self) -> MutexGuard<'_, Position> {
