@@ -152,7 +152,11 @@ impl Client {
 
     /// The history as a watch's cursor records it. A namespace's name may be reused, in this cluster or another, but not a shard's.
     pub(crate) fn cursor_history(&self, token: &ReadToken, group: GroupId) -> Option<Epoch> {
-        if self.inner.shard_map.get().is_some() { token.history_of(group) } else { token.unique_history_of(group) }
+        if concur_directory::keyspace_of_shard(self.namespace()).is_some() {
+            token.history_of(group)
+        } else {
+            token.unique_history_of(group)
+        }
     }
 
     /// A member rejects the namespace's id before it looks at the history.

@@ -164,8 +164,8 @@ impl Store {
         self.run_query(at_level(level), query).await
     }
 
-    /// The positions that this store and its clones have read and written. Another store sees at least as much once it has
-    /// [merged](Self::merge_token) the token, which converts to and from text.
+    /// The positions that this store and its clones have read and written. It converts to and from text, so that another
+    /// process can [merge](Self::merge_token) it.
     pub fn token(&self) -> ReadToken {
         self.client.token()
     }

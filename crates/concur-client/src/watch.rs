@@ -314,7 +314,7 @@ impl ResumingWatch {
         if (revision.is_some() && revision < self.seen_revision) || self.history.join(&token).is_err() {
             let reason =
                 "the watch began in another history: the cluster was restored or replaced; read the keys again, and start a new watch";
-            return Err(ClientError::Refused(reason.into()));
+            return Err(ClientError::Refused(crate::Failure::new(Cause::HistoryMismatch, reason)));
         }
         Ok(())
     }

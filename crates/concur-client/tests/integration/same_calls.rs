@@ -217,6 +217,24 @@ async fn cursor_is_refused_by_a_later_namespace_of_the_same_name() {
 }
 
 #[tokio::test]
+async fn keyspaces_cursor_continues_in_a_shard_that_is_opened_by_its_name() {
+    let (cluster, admin) = start_sole_member().await;
+    create_keyspace(&admin).await;
+    let member = &cluster.members()[0];
+    let options = Options { timeout: TIMEOUT, ..Options::new([member.client_addresses()[0].to_string()]) };
+    let keyspace = Keyspace::open("players", options.clone()).unwrap();
+    let watch = Watch::key("k").after(keyspace.range("k", "").await.unwrap());
+    keyspace.put("k", "v").await.unwrap();
+
+    let shard = keyspace.get("k").stamped().await.unwrap().stamp.namespace;
+    let (embedded, client) = (member.store(&shard).unwrap(), Store::open(Options { namespace: shard, ..options }).unwrap());
+    for watcher in [embedded.watch(watch.clone()).await, client.watch(watch).await] {
+        assert_eq!(watcher.unwrap().next().await.unwrap().unwrap().key, "k");
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn cursor_of_a_watch_from_a_future_revision_starts_there() {
     let (cluster, _) = start_sole_member().await;
     let member = &cluster.members()[0];

@@ -129,7 +129,7 @@ impl Store {
         self.run_query(at_level(level), query).await
     }
 
-    /// The positions that this store and its clones have read and written. Another member's store sees at least as much once it has
+    /// The positions that this store and its clones have read and written. Another member's store continues from there once it has
     /// [merged](Self::merge_token) the token.
     pub fn token(&self) -> ReadToken {
         self.position().token.clone()
@@ -175,7 +175,9 @@ impl Store {
     fn record_response(&self, reply: handle::Reply, token: &ReadToken, level: Level) -> Stamped<Bytes> {
         let StoreInner { namespace, group, member_name, region, service, .. } = &*self.inner;
         let mut position = self.position();
-        position.history = token.unique_history_of(*group);
+        // A shard's name is never reused, and its cursor must equal that of its keyspace.
+        let is_shard = concur_directory::keyspace_of_shard(namespace).is_some();
+        position.history = if is_shard { token.history_of(*group) } else { token.unique_history_of(*group) };
         // A token from another history is left unchanged, so that the levels that use it keep rejecting it.
         let _ = position.token.merge_response(token);
         drop(position);

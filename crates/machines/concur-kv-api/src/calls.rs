@@ -110,7 +110,8 @@ pub struct PutCall<'a> {
 }
 
 impl PutCall<'_> {
-    /// Makes the key expire this long after the write, rounded up to whole seconds. It excludes the other options.
+    /// Makes the key expire this long after the write, rounded up to whole seconds. It excludes the other options. A member's own
+    /// store does not retry, so it fails with `NotDone` while a transaction across namespaces holds the key.
     ///
     /// The reply's revision includes the write, and is a later one if the request had to be sent again. It is 0 in a namespace
     /// that is ordered per key.

@@ -49,7 +49,8 @@ impl Watch {
         Self { revision: Revision::CURRENT, cursor: Some(position.as_ref().clone()), ..self }
     }
 
-    /// Starts with the changes of this revision. A keyspace refuses it, because each shard has its own revisions.
+    /// Starts with the changes of this revision. A keyspace refuses it, because each shard has its own revisions. If the
+    /// revision is in the future, the store refuses the watcher's cursor until it has reached that revision.
     pub fn starting_at(self, revision: Revision) -> Self {
         Self { revision, cursor: None, ..self }
     }

@@ -84,6 +84,9 @@ impl Watcher {
     }
 
     /// The position after the last delivered change, for [`Watch::after`](crate::Watch::after). It converts to and from text.
+    ///
+    /// While the keys are idle, it advances as the watcher is polled: within seconds on a client, and by default every ten minutes on a
+    /// member's own store.
     pub fn cursor(&self) -> &WatchCursor {
         &self.cursor
     }

@@ -25,7 +25,7 @@ pub(super) async fn open(store: &Store, watch: Watch) -> Result<(Batches, WatchC
         start_revision: start.0,
         prev_kv: previous,
         account: Account::Node,
-        // Progress keeps the cursor of an idle watch ahead of compactions.
+        // The cursor of an idle watch then advances at the member's interval of progress notifications, and needs no timer here.
         progress_notify: true,
         ..WatchSpec::default()
     };
