@@ -4,6 +4,7 @@ pub(crate) mod group_spec;
 pub(crate) mod keyspace;
 pub(crate) mod known_strategies;
 mod listener_flaw;
+mod namespace_timeouts;
 pub(crate) mod need;
 pub(crate) mod node_address;
 pub(crate) mod node_settings;
@@ -305,7 +306,8 @@ pub struct Namespace {
 pub struct Timeouts {
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The election timeout. A follower starts an election after a random period of one to two timeouts without a heartbeat.
+    /// The election timeout. A follower starts an election after a random period of one to two timeouts without a heartbeat. A namespace
+    /// whose members are close together uses [a shorter one](Self::of_namespace).
     pub election: Duration,
     /// The timeout of requests that have no deadline.
     pub request: Duration,

@@ -199,6 +199,7 @@ impl ConfigureNode for System {
             zones: BTreeMap::new(),
             namespace_jurisdictions: BTreeMap::new(),
             primary_group: self.etcd_group_id(),
+            timeout_rule: self.timeout_rule(),
             heartbeat_interval: self.timeouts.heartbeat,
             election_timeout: self.timeouts.election,
             request_timeout: self.timeouts.request,

@@ -83,6 +83,7 @@ impl System {
             let mut plan = self.prepare_start(name, serve_options)?;
             plan.node.reported_settings.clone_from(&reported_settings);
             plan.node.declared_cluster.clone_from(&declared_cluster);
+            plan.node.timeout_rule = file.timeout_rule();
 
             let addresses = listen_addresses(&plan.node.members[usize::from(plan.node.me.0)], serve_options);
             let policy = match &serve_options.node_list {

@@ -181,6 +181,8 @@ pub enum Body {
     },
     /// An idle group falls asleep or wakes. Needs feature level 6.
     Sleep(SleepMessage),
+    /// The sender is stopping on request, so its absence will be no failure. Needs feature level 9.
+    Stopping {},
 }
 
 /// The messages with which members agree to sleep, and wake each other.
@@ -425,6 +427,7 @@ impl Body {
             | Self::ProcessPause { .. }
             | Self::SnapshotRedirect { .. }
             | Self::Sleep(_)
+            | Self::Stopping {}
             | Self::Term { .. } => false,
         }
     }
@@ -461,6 +464,7 @@ impl Body {
             | Self::ProcessPause { .. }
             | Self::SnapshotRedirect { .. }
             | Self::Sleep(_)
+            | Self::Stopping {}
             | Self::Term { .. } => 64,
         }
     }
@@ -527,6 +531,7 @@ wire_enum!(Body {
     27 => DiskSpace { is_full },
     28 => ProcessPause { pause_ms },
     29 => Sleep(message),
+    30 => Stopping {},
     124 => SnapshotRedirect { source },
 });
 

@@ -16,7 +16,8 @@
 //! [`Configuration::next`] validates a [`Change`] and builds the resulting configuration. [`Configuration::quorum_error`] checks whether
 //! the reachable, caught-up members form a quorum of that configuration. Both are pure functions.
 //!
-//! [`DiskRecord`] detects a member that restarts from a stale copy of its disk.
+//! [`DiskRecord`] detects a member that restarts from a stale copy of its disk. [`TimeoutRule`] fits a configuration's timeouts to its
+//! distances.
 //!
 //! `concur-replica` commits the reconfiguration entry, moves a replica to the next epoch and sends snapshots to new members. This crate
 //! stores the members' addresses but never uses them.
@@ -29,6 +30,7 @@ mod history;
 mod quorum_checks;
 mod residency;
 mod stale_disk;
+mod timeout_rule;
 
 pub use change::{Change, ChangeError, Newcomer, Outcome};
 pub use cluster_time::{CLOCK_TOLERANCE_MS, ClusterTime};
@@ -41,3 +43,4 @@ pub use first_strategies::FIRST_STRATEGIES;
 pub use history::clock_epoch;
 pub use residency::{describe_exclusion, is_region_allowed};
 pub use stale_disk::{DiskRecord, DiskReport, StaleDisk};
+pub use timeout_rule::{GroupTimeouts, TimeoutRule};

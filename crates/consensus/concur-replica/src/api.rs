@@ -7,7 +7,7 @@ use concur_base::{
 };
 use concur_execution::{Consistency, SessionPosition, Stamp};
 use concur_network::{Fanout, LinkLoad};
-use concur_peers::{Change as Reconfiguration, Configuration, FEATURE_LEVEL};
+use concur_peers::{Change as Reconfiguration, Configuration, FEATURE_LEVEL, TimeoutRule};
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub const MALFORMED_SNAPSHOT_NOTE: &str = "malformed snapshot dropped";
 /// The default for [`Settings::pending_commands_max`].
 pub const PENDING_COMMANDS_MAX: usize = 16_384;
 
-/// The default for [`Settings::leader_hold_down`], in election timeouts.
+/// The default for [`Settings::hold_down`], in election timeouts.
 const HOLD_DOWN_ELECTIONS: u32 = 10;
 
 /// The default for [`Settings::digest_interval`] in election timeouts, and its upper limit.
@@ -121,9 +121,11 @@ pub struct Settings {
     /// The preferred leaders, as region or member names, most preferred first. They are resolved in each epoch's configuration. Leaderless
     /// protocols ignore them.
     pub preferred_leaders: Vec<String>,
-    /// The hold-down period: how long all voters must have been reachable and caught up before leadership is transferred to a preferred
-    /// voter.
-    pub leader_hold_down: Duration,
+    /// The hold-down period before it doubles: how long members must have kept up before leadership is transferred to a preferred voter,
+    /// or before a region that has failed repeatedly gets its vote back.
+    pub hold_down: Duration,
+    /// If present, it replaces the timeouts of [`Settings::config`] in each epoch.
+    pub timeout_rule: Option<TimeoutRule>,
     /// The time from a change of the state until this replica proposes that the members compare their digests. With `None` it never does.
     pub digest_interval: Option<Duration>,
     /// The idle time after which the group sleeps. If it is set, the driver must offer [`Event::ResponsiveMembers`] and [`Event::Wake`].
@@ -143,7 +145,7 @@ impl Settings {
         Self {
             feed_bytes_max: config.retained_bytes_max,
             preferred_leaders: Vec::new(),
-            leader_hold_down: config.election * HOLD_DOWN_ELECTIONS,
+            hold_down: config.election * HOLD_DOWN_ELECTIONS,
             digest_interval: Some((config.election * DIGEST_INTERVAL_ELECTIONS).min(DIGEST_INTERVAL_MAX)),
             config,
             strategy,
@@ -182,6 +184,7 @@ impl Settings {
             ack_before_apply: true,
             caught_up_lag_max: 1024,
             absence_timeout: None,
+            timeout_rule: None,
             sleep_after: None,
             feature_level_max: FEATURE_LEVEL,
             cluster_level: None,
@@ -687,13 +690,15 @@ pub struct Divergence {
     pub disputed_members: ReplicaSet,
 }
 
-/// A voter has had no leader for longer than an election takes, in an epoch that an [`Event::TieBreak`] could continue.
+/// A voter has had no leader for longer than an election takes, or repeatedly, in an epoch that an [`Event::TieBreak`] could continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tie {
     /// The epoch.
     pub epoch: concur_base::Epoch,
     /// The number of election timeouts since its last contact with a leader, up to twelve.
     pub election_count: u32,
+    /// The number of election timeouts for which it had no leader shortly before, up to twelve.
+    pub earlier_election_count: u32,
     /// The voters that it hears, including itself.
     pub heard_voters: ReplicaSet,
     /// Those of them that hold this epoch on the disks with which they may vote.

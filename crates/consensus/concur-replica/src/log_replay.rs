@@ -150,6 +150,7 @@ fn replay_settings(mut settings: Settings, recovered_state: &RecoveredState) -> 
         preferred_leaders: Vec::new(),
         configured_regions: None,
         sleep_after: None,
+        timeout_rule: None,
         ..settings
     })
 }

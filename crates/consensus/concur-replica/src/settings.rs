@@ -4,7 +4,7 @@ use crate::Settings;
 use bytes::Bytes;
 use concur_base::StartContext;
 use concur_base::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Shortcuts, Strategy, Time};
-use concur_peers::{Configuration, SHORTCUT_LEVEL};
+use concur_peers::{Configuration, GroupTimeouts, SHORTCUT_LEVEL};
 use std::sync::Arc;
 
 impl Settings {
@@ -55,7 +55,16 @@ impl Settings {
         let quorums = configuration.quorums(&self.strategy);
         self.config = Arc::new(Config { epoch: configuration.epoch, quorums, ..(*self.config).clone() });
         self.configuration = Arc::new(configuration);
+        self.fit_timeouts();
         Ok(())
+    }
+
+    /// Fits the timeouts to the distances between the configuration's members.
+    pub(crate) fn fit_timeouts(&mut self) {
+        if let Some(rule) = &self.timeout_rule {
+            let GroupTimeouts { heartbeat, election } = rule.of_configuration(&self.configuration);
+            self.config = Arc::new(Config { heartbeat, election, ..(*self.config).clone() });
+        }
     }
 
     /// Whether this replica may vote with its current disk. A disk that joined an existing group votes only if the configuration names its

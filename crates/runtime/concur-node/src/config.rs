@@ -11,7 +11,7 @@ use super::peers::LocalIdentity;
 use concur_base::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
 use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings, StartIntent};
 use concur_network::Fanout;
-use concur_peers::{Configuration, Role};
+use concur_peers::{Configuration, Role, TimeoutRule};
 use concur_replica::Settings;
 use concur_store::dir::DataDir;
 #[cfg(feature = "serve")]
@@ -155,6 +155,8 @@ pub struct NodeConfig {
     pub namespace_jurisdictions: BTreeMap<GroupId, String>,
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
+    /// Shortens the next two timeouts for a group whose members are close together.
+    pub timeout_rule: TimeoutRule,
     /// The heartbeat interval of an idle leader.
     pub heartbeat_interval: Duration,
     /// The election timeout.
@@ -487,6 +489,7 @@ impl NodeConfig {
             strategy_lookup: self.find_strategy,
             preferred_leaders: group.settings.lead.clone().unwrap_or_else(|| self.preferred_leaders.clone()),
             absence_timeout: self.absence_timeout,
+            timeout_rule: Some(self.timeout_rule.clone()),
             sleep_after: crate::ids::may_sleep(group.id, self.primary_group).then_some(self.election_timeout),
             order: group.order,
             fanout: group.volume,

@@ -339,6 +339,9 @@ impl Node {
             spawn_thread: Box::new(move |thread_index| spawn_idle_driver(thread_index, &write_behind, clock)),
             log_writer: LogWriter::start(self.log)?,
             election_timeout: config.election_timeout,
+            election_timeouts_by_region: (config.timeout_rule.election_timeouts_from(&self.local_identity.region))
+                .map(|(region, timeout)| (region.to_owned(), timeout))
+                .collect(),
             log_stall_time: config.election_timeout.max(LOG_STALL_TIME_MIN),
             write_behind: self.write_behind.clone(),
             data_dir: self.data_dir,

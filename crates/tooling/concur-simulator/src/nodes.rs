@@ -140,7 +140,7 @@ impl World<'_> {
         settings.caught_up_lag_max = tuning.close_instances_max;
         settings.session_ttl = tuning.session_ttl;
         settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
-        settings.leader_hold_down = tuning.lead_calm;
+        settings.hold_down = tuning.lead_calm;
         match &self.run.overload {
             Some(overload) => settings.batch_bytes_max = overload.schedule.batch_bytes_max,
             None => self.schedule.vary_settings(&mut settings),

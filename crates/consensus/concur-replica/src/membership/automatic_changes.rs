@@ -1,9 +1,11 @@
-//! Changes that voters propose without a client: they promote members that have caught up, raise the feature level, confirm the initial
+//! Changes that voters propose without a client: they promote members that keep up, raise the feature level, confirm the initial
 //! configuration, record the allowed regions of their configuration file, and demote absent voters.
 //!
 //! A member that replaces another is promoted by the same entry that removes the other. An absent voter is demoted to an observer only in a
-//! leaderless group, and only if the others form a quorum without it.
+//! leaderless group, and only if the others form a quorum without it. In a group with an arbiter, [`failback`](super::failback) has
+//! further conditions for a promotion.
 
+use super::failback::has_failback;
 use super::reconfiguration::{check_promotable, level_of};
 use super::{ChangeComponents, Membership};
 use crate::api::Output;
@@ -19,6 +21,7 @@ impl Membership {
     /// Proposes the first change that is due. The voters stagger their proposals, so that they do not all propose at once.
     pub(crate) fn propose_automatic_change(&mut self, components: &mut ChangeComponents<'_>, out: &mut Output) {
         let cx = components.group.cx;
+        self.failback.observe(components.group);
         if !cx.lifecycle.is_voter() || cx.is_stopping || components.proposer.pending_change().is_some() {
             return;
         }
@@ -26,7 +29,9 @@ impl Membership {
             return self.end_granted_epoch(pair, components, out);
         }
         let pending_voters = cx.settings.configuration.members.iter().filter(|member| matches!(member.role, Role::Promised { .. }));
-        let Some(id) = pending_voters.map(|member| member.id).find(|id| check_promotable(*id, components.group).is_ok()) else {
+        let is_allowed = |id: &ReplicaId| !has_failback(cx) || self.failback.allows_promotion(*id, components.group);
+        let is_promotable = |id: &ReplicaId| check_promotable(*id, components.group).is_ok();
+        let Some(id) = pending_voters.map(|member| member.id).filter(is_allowed).find(is_promotable) else {
             self.promotable_since = None;
             if let Some(level) = next_level(components.group) {
                 return self.propose_staggered(Change::Raise { level }, "feature level raised", components, out);
@@ -48,7 +53,7 @@ impl Membership {
             return self.demote_absent_voter(components, out);
         };
         let noticed_at = *self.promotable_since.get_or_insert(cx.now);
-        if cx.now.since(noticed_at) < components.group.peers.stagger_delay(cx) {
+        if !has_failback(cx) && cx.now.since(noticed_at) < components.group.peers.stagger_delay(cx) {
             return;
         }
         self.promotable_since = Some(cx.now);

@@ -1,12 +1,8 @@
 //! Leader tenures as observed by this replica, and the hold-down period before a transfer to a preferred voter.
 
+use super::backoff::Backoff;
 use concur_base::{ReplicaId, Time};
 use std::time::Duration;
-
-/// The maximum number of times that the hold-down period doubles: 10 s become 320 s.
-const DOUBLINGS_MAX: u32 = 5;
-/// A tenure is short if the leader fails within this many hold-down periods.
-const SHORT_TENURE_FACTOR: u32 = 10;
 
 /// This replica's record of recent leaders. A restart resets it.
 #[derive(Debug)]
@@ -19,13 +15,13 @@ pub(crate) struct LeaderTenure {
     pub(crate) is_chosen_by_operator: bool,
     /// The voter that is ready to take over, and since when.
     ready_successor: Option<(ReplicaId, Time)>,
-    /// The number of consecutive short tenures.
-    doubling_count: u32,
+    /// Grows with each short tenure.
+    backoff: Backoff,
 }
 
 impl LeaderTenure {
     pub(crate) fn new(started_at: Time) -> Self {
-        Self { started_at, leader: None, is_chosen_by_operator: false, ready_successor: None, doubling_count: 0 }
+        Self { started_at, leader: None, is_chosen_by_operator: false, ready_successor: None, backoff: Backoff::default() }
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
@@ -35,8 +31,7 @@ impl LeaderTenure {
     /// Records a new or unknown leader. If a preferred leader failed, the length of its tenure determines the next hold-down period.
     pub(crate) fn record_change(&mut self, leader: Option<ReplicaId>, has_failed: bool, hold_down: Duration, now: Time) {
         if let Some((_, elected_at)) = self.leader.filter(|_| has_failed) {
-            let is_short = now.since(elected_at) < self.with_backoff(hold_down) * SHORT_TENURE_FACTOR;
-            self.doubling_count = if is_short { (self.doubling_count + 1).min(DOUBLINGS_MAX) } else { 0 };
+            self.backoff.record_failure(self.backoff.is_early(now.since(elected_at), hold_down));
         }
         (self.leader, self.is_chosen_by_operator, self.ready_successor) = (leader.map(|leader| (leader, now)), false, None);
     }
@@ -53,11 +48,7 @@ impl LeaderTenure {
     /// its own start, because the whole group has just started.
     pub(crate) fn hold_down(&self, hold_down: Duration, election_timeout: Duration) -> Duration {
         let is_elected_at_startup = self.leader.is_some_and(|(_, elected_at)| elected_at.since(self.started_at) < hold_down);
-        if is_elected_at_startup && self.doubling_count == 0 { election_timeout.min(hold_down) } else { self.with_backoff(hold_down) }
-    }
-
-    fn with_backoff(&self, hold_down: Duration) -> Duration {
-        hold_down.saturating_mul(1 << self.doubling_count)
+        if is_elected_at_startup && !self.backoff.has_doubled() { election_timeout.min(hold_down) } else { self.backoff.period(hold_down) }
     }
 }
 

@@ -1,11 +1,14 @@
 //! `Membership` proposes changes of the members and of the leader, and keeps the state that spans an epoch change.
 
 mod automatic_changes;
+mod backoff;
+mod failback;
 mod future_epoch_buffer;
 mod leader_tenure;
 mod preferred_leader;
 mod reconfiguration;
 mod slow_leader;
+mod stalls;
 mod term;
 mod tie_break;
 
@@ -18,11 +21,13 @@ use crate::slow_members::SlowMembers;
 use crate::storage::Storage;
 use concur_base::{ReplicaSet, Time};
 use concur_peers::Configuration;
+use failback::Failback;
 use future_epoch_buffer::FutureEpochBuffer;
 use leader_tenure::LeaderTenure;
 use std::time::Duration;
 use term::TermTracker;
 use tie_break::TieBreak;
+pub(crate) use tie_break::announce_stop;
 
 /// A replica's local state about epochs, members and leaders.
 #[derive(Debug)]
@@ -38,6 +43,7 @@ pub(crate) struct Membership {
     slow_voters: ReplicaSet,
     pub(crate) terms: TermTracker,
     pub(crate) tie_break: TieBreak,
+    failback: Failback,
     /// Messages of epochs that this replica has not entered yet.
     pub(crate) future_messages: FutureEpochBuffer,
     /// The configuration has changed and has not yet been passed to the driver.
@@ -64,6 +70,7 @@ impl Membership {
             slow_voters: ReplicaSet::EMPTY,
             terms: TermTracker::default(),
             tie_break: TieBreak::default(),
+            failback: Failback::default(),
             future_messages: FutureEpochBuffer::default(),
             has_unreported_configuration: true,
             epoch_change_duration: None,
@@ -73,11 +80,13 @@ impl Membership {
     /// Makes `configuration` the current configuration. `is_fresh_start` is whether this replica applied the entry that started its epoch.
     pub(crate) fn adopt_configuration(&mut self, configuration: Configuration, is_fresh_start: bool, cx: &mut Context) {
         self.terms.leave_epoch(cx);
+        let previous = cx.settings.configuration.clone();
         if let Err(error) = cx.settings.adopt_configuration(configuration) {
             panic!("{error}: a configuration must be checked before it is proposed");
         }
         self.begin_epoch_tenure(is_fresh_start, cx);
-        self.tie_break = TieBreak::default();
+        self.tie_break.leave_epoch(&previous, cx);
+        self.failback.record_epoch(&previous, cx);
         self.promotable_since = None;
         self.has_unreported_configuration = true;
     }

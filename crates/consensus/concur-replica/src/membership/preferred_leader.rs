@@ -41,7 +41,7 @@ impl Membership {
         self.observe_leader(cx);
         let target = self.transfer_target(components.group, components.proposer).unwrap_or_default();
         let Some((id, ready_since)) = self.tenure.ready_successor(target, cx.now) else { return };
-        let hold_down = self.tenure.hold_down(cx.settings.leader_hold_down, cx.settings.config.election);
+        let hold_down = self.tenure.hold_down(cx.settings.hold_down, cx.settings.config.election);
         if cx.now.since(ready_since) >= hold_down && self.propose_change(Change::Lead { id }, None, components, out).is_ok() {
             out.trace_notes.push(("transfer to preferred leader proposed", None));
         }
@@ -56,7 +56,7 @@ impl Membership {
         let blocker = match self.transfer_target(group, proposer) {
             Ok(None) => return None,
             Ok(Some(_)) => {
-                format!("a hold-down period of {:?}", self.tenure.hold_down(cx.settings.leader_hold_down, cx.settings.config.election))
+                format!("a hold-down period of {:?}", self.tenure.hold_down(cx.settings.hold_down, cx.settings.config.election))
             }
             Err(blocker) => blocker,
         };
@@ -97,7 +97,7 @@ impl Membership {
             let is_less_preferred = previous_leader
                 .zip(leader)
                 .is_some_and(|(previous_leader, leader)| preference_rank(previous_leader, cx) < preference_rank(leader, cx));
-            self.tenure.record_change(leader, is_less_preferred && is_unplanned, cx.settings.leader_hold_down, cx.now);
+            self.tenure.record_change(leader, is_less_preferred && is_unplanned, cx.settings.hold_down, cx.now);
         }
     }
 
@@ -124,7 +124,8 @@ impl Membership {
             return Err("the change in progress".into());
         }
         let unavailable_voter = configuration.voters().minus(group.caught_up_members()).iter().next();
-        match unavailable_voter.and_then(|id| configuration.member(id)) {
+        let late_target = Some(id).filter(|&id| group.peers.get(id).is_some_and(|peer| peer.is_late));
+        match unavailable_voter.or(late_target).and_then(|id| configuration.member(id)) {
             Some(member) => Err(format!("all voters to be healthy, and {} is unreachable or has not caught up", member.name)),
             None => Ok(Some(id)),
         }

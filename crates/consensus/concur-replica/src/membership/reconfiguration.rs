@@ -130,7 +130,7 @@ impl Membership {
     }
 }
 
-/// Checks that a member has caught up, and returns the disk incarnation with which it would vote.
+/// Checks that a member keeps up with the writes, and returns the disk incarnation with which it would vote.
 pub(super) fn check_promotable(id: ReplicaId, group: GroupView<'_>) -> Result<u64, ChangeError> {
     let cx = group.cx;
     if cx.settings.configuration.member(id).is_none() {
@@ -141,7 +141,7 @@ pub(super) fn check_promotable(id: ReplicaId, group: GroupView<'_>) -> Result<u6
     if cx.divergence.diverged_members.contains(id) {
         return Err(diverged_error(id, cx));
     }
-    if group.is_caught_up(peer) { Ok(peer.incarnation) } else { Err(lag_error(id, group)) }
+    if group.keeps_up(peer) { Ok(peer.incarnation) } else { Err(lag_error(id, group)) }
 }
 
 fn diverged_error(id: ReplicaId, cx: &Context) -> ChangeError {

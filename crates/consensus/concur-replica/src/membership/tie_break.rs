@@ -9,7 +9,7 @@
 //! 2. The arbiter grants epoch 7 to a1 and a2. Each now gives these two the weight 3 and the others 2, so the pair has 6 of 10.
 //! 3. Their next ordinary election succeeds. Every acknowledged write reached three voters, so the pair has it, and the election keeps it.
 //! 4. The leader a1 ends the epoch by demoting b2. In epoch 8 the pair is a majority of three, and needs no grant, even after a restart.
-//! 5. b1 and b2 return and catch up, and b2 is promoted like any learner. Epoch 9 has four voters and an unused tie-break.
+//! 5. b1 and b2 return and catch up, and the [failback](super::failback) promotes b2. Epoch 9 has four voters and an unused tie-break.
 //!
 //! **Why this is safe.** Under the weights 3, 3, 2 and 2, the quorums are exactly the majorities and the granted pair. The arbiter grants
 //! an epoch at most once. So every quorum that any member ever counts in the epoch belongs to one fixed weighted system, which every
@@ -19,10 +19,13 @@
 //!
 //! **Why the epoch must end.** The other pair cannot be granted this epoch, so the group cannot survive the opposite failure in it.
 //!
+//! **Why stalls add up.** A bad link may stop the group for most of the time, and yet never for the whole wait. See [`Stalls`].
+//!
 //! The weights are only in the protocol and in [`Settings::config`](crate::Settings::config). The configuration stays unweighted, so
 //! the next epoch does not inherit them.
 
 use super::preferred_leader::preference_rank;
+use super::stalls::Stalls;
 use super::{ChangeComponents, Membership};
 use crate::api::{Output, Tie};
 use crate::context::Context;
@@ -30,12 +33,14 @@ use crate::peers::{Peer, Peers};
 use crate::replication::Replication;
 use crate::sleep::Sleep;
 use concur_base::{CommitPath, Config, Epoch, Mark, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Ticket, Time};
-use concur_peers::{Change, ChangeError, Configuration};
+use concur_network::Body;
+use concur_peers::{Change, ChangeError, Configuration, SAFE_DEFAULTS_LEVEL};
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// With other numbers of voters, the weights would create other quorums than the pair.
-const VOTER_COUNT: usize = 4;
+pub(super) const VOTER_COUNT: usize = 4;
 const PAIR_WEIGHT: u64 = 3;
 const OTHER_WEIGHT: u64 = 2;
 
@@ -50,7 +55,7 @@ const PAUSE_ELECTIONS: u32 = 2;
 /// A log that has not synced for this many election timeouts cannot vote.
 const LOG_STALL_ELECTIONS: u32 = 2;
 
-/// A replica's volatile state of the tie-break in one epoch.
+/// A replica's volatile state of the tie-break.
 #[derive(Debug, Default)]
 pub(crate) struct TieBreak {
     pub(crate) tie: Option<Tie>,
@@ -61,6 +66,10 @@ pub(crate) struct TieBreak {
     /// A ticket for which a message waits, and since when.
     awaited_sync: Option<(Ticket, Time)>,
     roll_call: Option<RollCall>,
+    /// The other region has relapsed, so it loses a vote even if it is present again.
+    must_demote: bool,
+    /// The only part that can outlast an epoch.
+    stalls: Stalls,
 }
 
 /// The voters that have acknowledged the log of a leader that knows of the grant.
@@ -87,8 +96,13 @@ impl TieBreak {
 
         // A grant is never revoked, so a pair that cannot vote must leave it to the other.
         let is_log_stalled = self.track_log(replication, cx);
-        let election_count = cx.now.since(self.leaderless_since).div_duration_f64(election) as u32;
-        if election_count < TIE_ELECTIONS_MIN || is_log_stalled {
+        // Only a long wait shows that a log hangs, so a voter with a pending sync must not ask early.
+        let earlier_stalls = self.stalls.observe(self.leaderless_since, election, cx.now);
+        let earlier_stalls = if self.awaited_sync.is_none() { earlier_stalls } else { Duration::ZERO };
+        let count_elections = |length: Duration| (length.div_duration_f64(election) as u32).min(TIE_ELECTIONS_MAX);
+        let election_count = count_elections(cx.now.since(self.leaderless_since));
+        let earlier_election_count = count_elections(earlier_stalls);
+        if election_count.max(earlier_election_count) < TIE_ELECTIONS_MIN || is_log_stalled {
             self.tie = None;
             return;
         }
@@ -96,18 +110,27 @@ impl TieBreak {
         let heard_voters = voters_heard_since(cx.now - election.mul_f64(SILENCE_ELECTIONS), peers, cx);
         let is_able = |id: &ReplicaId| *id == cx.me() || peers.get(*id).is_some_and(|peer| can_vote(*id, peer, cx));
         let able_voters = heard_voters.iter().filter(is_able).collect();
-        self.tie = Some(Tie { epoch: cx.epoch(), election_count: election_count.min(TIE_ELECTIONS_MAX), heard_voters, able_voters });
+        self.tie = Some(Tie { epoch: cx.epoch(), election_count, earlier_election_count, heard_voters, able_voters });
     }
 
-    /// Makes the granted pair a quorum for the rest of the epoch. A grant for another epoch or from another arbiter is ignored.
-    pub(crate) fn handle_grant(&mut self, epoch: Epoch, arbiter: Epoch, pair: ReplicaSet, cx: &mut Context, out: &mut Output) {
+    /// Keeps the stalls only while the voters stay the same, because a demoted region has had more of them than the one that served.
+    pub(super) fn leave_epoch(&mut self, previous: &Configuration, cx: &Context) {
+        let configuration = &cx.settings.configuration;
+        let has_same_voters = configuration.epoch.0 == previous.epoch.0 + 1 && configuration.voters() == previous.voters();
+        let stalls = if has_same_voters { std::mem::take(&mut self.stalls) } else { Stalls::default() };
+        *self = Self { stalls, ..Self::default() };
+    }
+
+    /// Makes the granted pair a quorum for the rest of the epoch, and returns whether it has. A grant for another epoch or from another
+    /// arbiter is ignored.
+    fn accept_grant(&mut self, epoch: Epoch, arbiter: Epoch, pair: ReplicaSet, cx: &mut Context) -> bool {
         let configuration = &cx.settings.configuration;
         let is_for_this_epoch = epoch == configuration.epoch && configuration.arbiter == Some(arbiter);
         let is_pair = pair.len() == 2 && pair.is_subset(configuration.voters());
         if self.granted_pair.is_some() || !is_for_this_epoch || !is_pair || !has_tie_break(cx) {
-            return;
+            return false;
         }
-        let Some(quorums) = granted_quorums(pair, cx) else { return };
+        let Some(quorums) = granted_quorums(pair, cx) else { return false };
 
         // A protocol that has not started yet takes the quorums from the settings.
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
@@ -116,7 +139,7 @@ impl TieBreak {
         cx.settings.config = Arc::new(Config { quorums, ..(*cx.settings.config).clone() });
         self.granted_pair = Some(pair);
         self.tie = None;
-        out.trace_notes.push(("tie broken", None));
+        true
     }
 
     /// Whether the log has kept a message waiting for too long.
@@ -150,7 +173,7 @@ impl TieBreak {
         let heard_voters = voters_heard_since(roll_call.started_at, peers, cx);
         let present_voters = roll_call.acknowledged_by.intersection(heard_voters);
         let absent_voters = cx.settings.config.voters().minus(present_voters);
-        if absent_voters.is_empty() {
+        if absent_voters.is_empty() && !self.must_demote {
             return Some(Change::Confirm);
         }
         if cx.now.since(roll_call.started_at) < cx.settings.config.election {
@@ -161,12 +184,38 @@ impl TieBreak {
         let leaves_majority = |id: &ReplicaId| heard_voters.without(*id).len() >= 2;
         let is_able = |id: ReplicaId| heard_voters.contains(id) && peers.get(id).is_some_and(|peer| can_vote(id, peer, cx));
         let usefulness = |id: &ReplicaId| (pair.contains(*id), is_able(*id), Reverse(preference_rank(*id, cx)), Reverse(*id));
-        let id = absent_voters.iter().filter(leaves_majority).min_by_key(usefulness)?;
+        let candidates = if absent_voters.is_empty() { cx.settings.config.voters().minus(pair) } else { absent_voters };
+        let id = candidates.iter().filter(leaves_majority).min_by_key(usefulness)?;
         Some(Change::Rebuild { id })
     }
 }
 
 impl Membership {
+    /// Handles the arbiter's grant of an epoch to a pair.
+    pub(crate) fn handle_grant(
+        &mut self,
+        epoch: Epoch,
+        arbiter: Epoch,
+        pair: ReplicaSet,
+        peers: &Peers,
+        cx: &mut Context,
+        out: &mut Output,
+    ) {
+        let is_still_tied = self.tie_break.stalls.is_stalled();
+        if !self.tie_break.accept_grant(epoch, arbiter, pair, cx) {
+            return;
+        }
+        out.trace_notes.push(("tie broken", None));
+
+        let other_pair = cx.settings.config.voters().minus(pair);
+        let is_planned = other_pair.iter().all(|id| peers.get(id).is_some_and(|peer| peer.has_announced_stop));
+        if pair.contains(cx.me()) && !is_planned && self.failback.record_tie(cx) {
+            out.trace_notes.push(("region relapsed", None));
+            // A pair that has reached the arbiter only after the links returned may itself be the one that was cut off.
+            self.tie_break.must_demote = is_still_tied;
+        }
+    }
+
     /// Ends an epoch whose tie was broken, if this replica leads.
     pub(super) fn end_granted_epoch(&mut self, pair: ReplicaSet, components: &mut ChangeComponents<'_>, out: &mut Output) {
         let Some(change) = self.tie_break.ending_change(pair, components) else { return };
@@ -174,6 +223,14 @@ impl Membership {
         if self.propose_permitted_change(change, None, components, out).is_ok() {
             out.trace_notes.push((trace_note, None));
         }
+    }
+}
+
+/// Tells the other members that this replica stops on request, if its absence could cause a tie.
+pub(crate) fn announce_stop(cx: &Context, out: &mut Output) {
+    let configuration = &cx.settings.configuration;
+    if configuration.arbiter.is_some() && configuration.level >= SAFE_DEFAULTS_LEVEL {
+        cx.send_body(cx.other_members(), true, Body::Stopping {}, out);
     }
 }
 

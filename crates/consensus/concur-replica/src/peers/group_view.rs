@@ -54,6 +54,12 @@ impl GroupView<'_> {
         is_in_epoch && peer.is_presumed_up(self.cx) && self.lag(peer).is_some_and(|lag| lag <= self.allowed_lag())
     }
 
+    /// Whether a member is caught up, and was less than an election timeout behind at its last report. A new quorum or a new leader may
+    /// depend only on such a member, because the writes wait for as long as it is behind.
+    pub(crate) fn keeps_up(&self, peer: &Peer) -> bool {
+        self.is_caught_up(peer) && !peer.is_late
+    }
+
     /// Whether a live member has applied an instance that this replica has not.
     pub(crate) fn is_ahead(&self, id: ReplicaId) -> bool {
         let is_peer_ahead =

@@ -2,9 +2,11 @@
 
 pub(crate) mod group_view;
 pub(crate) mod progress;
+mod progress_history;
 
 use crate::context::Context;
 use concur_base::{Epoch, Frontier, Health, Instance, ReplicaId, ReplicaSet, Time};
+use progress_history::ProgressHistory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ pub(crate) const LAG_INSTANCES_MAX: u64 = 16_384;
 pub(crate) struct Peers {
     by_id: BTreeMap<ReplicaId, Peer>,
     recent_progress: RecentProgress,
+    progress_history: ProgressHistory,
     /// The last reported progress. It is repeated at `next_report_at` even if unchanged, because messages get lost and peers restart.
     reported_progress: Frontier,
     /// Whether this replica was far behind at its last progress report.
@@ -34,12 +37,18 @@ pub(crate) struct Peer {
     pub(crate) applied_frontier: Option<Frontier>,
     /// The member's last reported durable frontier.
     pub(crate) durable_frontier: Option<Frontier>,
+    /// When its last progress report arrived.
+    pub(crate) reported_at: Time,
+    /// That report lacked a decision that this replica had applied an election timeout earlier.
+    pub(crate) is_late: bool,
     /// The incarnation of its disk; 0 until reported.
     pub(crate) incarnation: u64,
     /// When its last message arrived.
     pub(crate) last_contact: Time,
     /// The connection broke after its last message.
     pub(crate) is_down: bool,
+    /// It has announced that it stops, and has not connected since.
+    pub(crate) has_announced_stop: bool,
     /// Its node fell silent while this replica slept.
     is_silent: bool,
     /// It last reported that its state is not durable or not verified.
@@ -63,6 +72,7 @@ impl Peers {
         Self {
             by_id: cx.other_members().iter().map(|id| (id, Peer::new(cx.now))).collect(),
             recent_progress: RecentProgress::new(cx.now),
+            progress_history: ProgressHistory::default(),
             reported_progress: Frontier::start(cx.epoch()),
             was_lagging: false,
             next_report_at: cx.now,
@@ -72,6 +82,7 @@ impl Peers {
     /// Adopts the members of a new epoch.
     pub(crate) fn reset_for_epoch(&mut self, cx: &Context) {
         self.recent_progress = RecentProgress::new(cx.now);
+        self.progress_history = ProgressHistory::of_new_epoch(cx.now);
         let members = cx.settings.configuration.replica_ids();
         self.by_id.retain(|id, _| members.contains(*id));
         for id in cx.other_members().iter() {
@@ -111,6 +122,13 @@ impl Peers {
     pub(crate) fn record_health(&mut self, id: ReplicaId, health: Health) {
         if let Some(peer) = self.by_id.get_mut(&id) {
             peer.is_down = health == Health::Down;
+            peer.has_announced_stop &= peer.is_down;
+        }
+    }
+
+    pub(crate) fn record_announced_stop(&mut self, id: ReplicaId) {
+        if let Some(peer) = self.by_id.get_mut(&id) {
+            peer.has_announced_stop = true;
         }
     }
 

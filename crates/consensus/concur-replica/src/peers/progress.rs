@@ -47,6 +47,9 @@ impl Peers {
                 None => *known_frontier = Some(reported_frontier),
             }
         }
+        let due_position = (cx.epoch(), self.progress_history.due_count());
+        peer.is_late = peer.applied_frontier.as_ref().is_some_and(|frontier| (frontier.epoch, frontier.count()) < due_position);
+        peer.reported_at = cx.now;
         if has_entered_epoch && cx.settings.config.voters().contains(from) {
             // The peer now accepts messages that it previously had to drop.
             replication.push_input(AnyInput::Peer(from, Health::Up));
@@ -77,8 +80,9 @@ impl Peers {
         }
     }
 
-    /// Samples the group's progress once per election timeout.
+    /// Samples the group's progress. Call it with every housekeeping.
     pub(crate) fn sample_progress(&mut self, sequencer: &Sequencer, cx: &Context) {
+        self.progress_history.record(sequencer.applied_count(), cx.settings.config.election, cx.now);
         if cx.now.since(self.recent_progress.sampled_at) >= cx.settings.config.election {
             self.recent_progress = RecentProgress {
                 sampled_at: cx.now,

@@ -4,6 +4,7 @@ use super::Replica;
 use crate::api::{CommandOptions, Event, Output, Refused, Reply, Request, RequestId};
 use crate::batch_item::Item;
 use crate::feed::sender::deny_request;
+use crate::membership::announce_stop;
 use crate::peers::progress::ReportOutcome;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::reads::{PendingRead, reject_read};
@@ -49,9 +50,12 @@ impl<M: StateMachine> Replica<M> {
                 }
                 Event::ResponsiveMembers(members) => self.handle_responsive_members(members),
                 Event::Wake => self.sleep.must_wake |= self.awaits_wake(),
-                Event::TieBreak { epoch, arbiter, pair } => self.membership.tie_break.handle_grant(epoch, arbiter, pair, &mut self.cx, out),
+                Event::TieBreak { epoch, arbiter, pair } => {
+                    self.membership.handle_grant(epoch, arbiter, pair, &self.peers, &mut self.cx, out)
+                }
                 Event::Shutdown => {
                     self.cx.is_stopping = true;
+                    announce_stop(&self.cx, out);
                     self.reads.reject_held_reads(out);
                     self.proposer.reject_blocked_commands(out);
                     self.replication.push_input(AnyInput::Leave);
@@ -153,6 +157,7 @@ impl<M: StateMachine> Replica<M> {
                 self.handle_progress(from, applied_frontier, durable_frontier, incarnation, out)
             }
             Body::Sleep(message) => self.handle_sleep_message(from, message, out),
+            Body::Stopping {} => self.peers.record_announced_stop(from),
             Body::Term { term } => self.membership.terms.handle_term(term),
             Body::NoDurableState { incarnation } => {
                 self.cx.record_disk(from, incarnation, false);

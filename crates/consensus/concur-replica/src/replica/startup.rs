@@ -62,6 +62,7 @@ impl<M: StateMachine> Replica<M> {
         out: &mut Output,
     ) -> Result<Self, Corrupt> {
         let mut settings = settings;
+        settings.fit_timeouts();
         let (metadata, machine_entries) = ReplicaMetadata::read(recovered_state.state_entries)?;
         // A founder outside the allowed regions starts without a state, unless it has voted before.
         let is_excluded = recovered_state.records.is_empty() && !settings.may_store(&settings.configuration);

@@ -7,7 +7,7 @@ use crate::sum_machine::SumMachine;
 use bytes::Bytes;
 use concur_base::*;
 use concur_network::Fanout;
-use concur_peers::{Change as Reconfiguration, Configuration, Outcome};
+use concur_peers::{Change as Reconfiguration, Configuration, Outcome, TimeoutRule};
 use concur_replica::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub(crate) struct Setup {
     pub(crate) sleep_after: Option<Duration>,
     pub(crate) caught_up_lag_max: u64,
     pub(crate) preferred_leaders: Vec<String>,
+    pub(crate) hold_down: Option<Duration>,
+    pub(crate) timeout_rule: Option<TimeoutRule>,
     /// The group's initial feature level.
     pub(crate) feature_level: u32,
     /// The state machine reports its full state instead of incremental changes.
@@ -78,6 +80,8 @@ impl Setup {
             absence_timeout: None,
             caught_up_lag_max: 1024,
             preferred_leaders: Vec::new(),
+            hold_down: None,
+            timeout_rule: None,
             feature_level: concur_peers::FEATURE_LEVEL,
             reports_full_state: false,
             digest_version: None,
@@ -233,6 +237,8 @@ impl TestCluster {
         settings.absence_timeout = self.setup.absence_timeout;
         settings.caught_up_lag_max = self.setup.caught_up_lag_max;
         settings.preferred_leaders.clone_from(&self.setup.preferred_leaders);
+        settings.hold_down = self.setup.hold_down.unwrap_or(settings.hold_down);
+        settings.timeout_rule.clone_from(&self.setup.timeout_rule);
         settings.strategy_lookup = concur_decision::find;
         settings.incarnation = node.incarnation << 8 | index as u64;
         settings.configuration = Arc::new(Configuration { level: self.setup.feature_level, ..(*settings.configuration).clone() });

@@ -7,17 +7,17 @@ use concur_replica::{Event, MemberState, Tie};
 use std::collections::BTreeMap;
 
 const ARBITER: Epoch = Epoch(5);
-const WEST: [usize; 2] = [0, 1];
-const EAST: [usize; 2] = [2, 3];
+pub(crate) const WEST: [usize; 2] = [0, 1];
+pub(crate) const EAST: [usize; 2] = [2, 3];
 
 /// A cluster, with an arbiter that grants each epoch to the first complete pair that reports a tie.
-struct Regions {
-    cluster: TestCluster,
+pub(crate) struct Regions {
+    pub(crate) cluster: TestCluster,
     grants: BTreeMap<Epoch, ReplicaSet>,
 }
 
 impl Regions {
-    fn new(setup: Setup) -> Self {
+    pub(crate) fn new(setup: Setup) -> Self {
         println!("{}", setup.strategy.traits.name);
         let mut cluster = TestCluster::new(setup);
         report_responsive(&mut cluster, ReplicaSet::first(4));
@@ -32,7 +32,7 @@ impl Regions {
     }
 
     /// Advances time with the arbiter at work.
-    fn run_until(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
+    pub(crate) fn run_until(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..1000 {
             if condition(self) {
                 return;
@@ -52,7 +52,7 @@ impl Regions {
         panic!("timed out waiting until {description}; trace notes: {:?}", self.cluster.trace_notes);
     }
 
-    fn await_protection(&mut self) {
+    pub(crate) fn await_protection(&mut self) {
         self.run_until("four voters hold an epoch without a grant", |regions| {
             let epoch = epoch_of(&regions.cluster, 0);
             let votes = |index| regions.cluster.replica(index).role() == MemberState::Voter && epoch_of(&regions.cluster, index) == epoch;
@@ -60,7 +60,7 @@ impl Regions {
         });
     }
 
-    fn await_demotion(&mut self, survivors: [usize; 2]) {
+    pub(crate) fn await_demotion(&mut self, survivors: [usize; 2]) {
         self.run_until("the survivors are two of three voters", |regions| {
             survivors.into_iter().all(|index| {
                 let replica = regions.cluster.replica(index);
@@ -71,16 +71,16 @@ impl Regions {
     }
 }
 
-fn setups() -> impl Iterator<Item = Setup> {
+pub(crate) fn setups() -> impl Iterator<Item = Setup> {
     let has_leader = |strategy: &&Strategy| strategy.traits.has_leader;
     concur_decision::registry().iter().filter(has_leader).map(|strategy| Setup::new(*strategy, 4))
 }
 
-fn raft() -> Setup {
+pub(crate) fn raft() -> Setup {
     Setup::new(concur_decision::find("raft").unwrap(), 4)
 }
 
-fn ids(region: [usize; 2]) -> ReplicaSet {
+pub(crate) fn ids(region: [usize; 2]) -> ReplicaSet {
     region.into_iter().map(|index| ReplicaId(index as u8)).collect()
 }
 
@@ -88,13 +88,13 @@ fn epoch_of(cluster: &TestCluster, index: usize) -> Epoch {
     cluster.replica(index).settings().configuration.epoch
 }
 
-fn write(cluster: &mut TestCluster, index: usize) {
+pub(crate) fn write(cluster: &mut TestCluster, index: usize) {
     let request_id = cluster.submit_command(index, None, &[1, 1]);
     cluster.await_ok(request_id);
 }
 
 /// Silences a region without a broken connection, as a pause does.
-fn silence(cluster: &mut TestCluster, region: [usize; 2]) {
+pub(crate) fn silence(cluster: &mut TestCluster, region: [usize; 2]) {
     region.into_iter().for_each(|index| cluster.isolate(index));
 }
 
@@ -110,7 +110,8 @@ fn is_quorum(cluster: &TestCluster, index: usize, voters: [usize; 2]) -> bool {
 
 #[test]
 fn paused_region_loses_a_voter_and_returns() {
-    for mut regions in setups().map(Regions::new) {
+    // A short hold-down keeps ten losses quick.
+    for mut regions in setups().map(|setup| Regions::new(Setup { hold_down: Some(HEARTBEAT_INTERVAL), ..setup })) {
         let mut write_count = 1;
         for (lost, survivors) in [(WEST, EAST), (EAST, WEST)].into_iter().cycle().take(10) {
             let grant_count = regions.grants.len();
@@ -253,7 +254,7 @@ fn tie_is_reported_three_elections_after_the_last_contact() {
         cluster.run_for(ELECTION_TIMEOUT);
         let tie = survivors.into_iter().find_map(|index| cluster.replica(index).tie());
         let (epoch, pair) = (epoch_of(&cluster, survivors[0]), ids(survivors));
-        assert_eq!(tie, Some(Tie { epoch, election_count: 3, heard_voters: pair, able_voters: pair }));
+        assert_eq!(tie, Some(Tie { epoch, election_count: 3, earlier_election_count: 0, heard_voters: pair, able_voters: pair }));
     }
 }
 

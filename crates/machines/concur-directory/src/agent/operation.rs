@@ -24,13 +24,15 @@ pub struct RunningGroup {
     pub tie: Option<TieReport>,
 }
 
-/// A voter has had no leader for longer than an election takes, in an epoch that has an arbiter.
+/// A voter has had no leader for longer than an election takes, or repeatedly, in an epoch that has an arbiter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TieReport {
     /// The epoch.
     pub epoch: Epoch,
     /// The number of election timeouts since its last contact with a leader.
     pub election_count: u32,
+    /// The number of election timeouts for which it had no leader shortly before.
+    pub earlier_election_count: u32,
     /// The voters that it hears, including itself.
     pub heard_voters: ReplicaSet,
     /// Those of them that hold this epoch on the disks with which they may vote.

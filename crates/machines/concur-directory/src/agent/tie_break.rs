@@ -13,6 +13,9 @@ const PREFERRED_WAIT_ELECTIONS: u32 = 3;
 const OTHER_WAIT_ELECTIONS: u32 = 5;
 /// The additional wait of a pair that hears the other region. It must still ask, because voters with hung or empty disks are heard.
 const HEARD_WAIT_ELECTIONS: u32 = 3;
+/// A pair whose earlier stalls add up to this asks at the start of the next. The regions measure different stalls, so the margin is wide.
+const PREFERRED_STALL_ELECTIONS: u32 = 3;
+const OTHER_STALL_ELECTIONS: u32 = 9;
 
 impl Directory {
     /// One command with the requests that are due on a node, if there are any.
@@ -46,7 +49,9 @@ impl Directory {
         if !tie.heard_voters.is_subset(pair) {
             wait += HEARD_WAIT_ELECTIONS;
         }
-        let is_due = tie.election_count >= wait && pair.is_subset(tie.able_voters);
+        let stall_limit = if is_preferred { PREFERRED_STALL_ELECTIONS } else { OTHER_STALL_ELECTIONS };
+        let has_waited = tie.election_count >= wait || tie.earlier_election_count >= stall_limit;
+        let is_due = has_waited && pair.is_subset(tie.able_voters);
         (is_due && self.may_grant(id, own_request)).then(|| own_request.clone())
     }
 

@@ -70,7 +70,8 @@ fn ids(ids: [u8; 2]) -> ReplicaSet {
 
 /// The tie of a complete pair that hears nobody else.
 fn tie(model: &Model, pair: [u8; 2], election_count: u32) -> TieReport {
-    TieReport { epoch: model.namespace("orders").configuration.epoch, election_count, heard_voters: ids(pair), able_voters: ids(pair) }
+    let epoch = model.namespace("orders").configuration.epoch;
+    TieReport { epoch, election_count, earlier_election_count: 0, heard_voters: ids(pair), able_voters: ids(pair) }
 }
 
 /// A pass of a node that runs every namespace in its reported epoch.
@@ -227,6 +228,18 @@ fn preferred_region_asks_first() {
         update(&mut model, id, |spec| spec.settings.lead = Some(names(&["third", lead, "east"])));
         assert_eq!(waits(&model), [Some(5), Some(3)]);
     }
+}
+
+#[test]
+fn earlier_stalls_end_the_wait_of_the_preferred_region_first() {
+    let (model, _) = start();
+    let waits = |earlier_election_count| {
+        [("n1", [0, 1]), ("n2", [2, 3])]
+            .map(|(name, pair)| wait_of(&model, name, TieReport { earlier_election_count, ..tie(&model, pair, 0) }))
+    };
+    assert_eq!(waits(2), [Some(3), Some(5)]);
+    assert_eq!(waits(3), [Some(0), Some(5)]);
+    assert_eq!(waits(9), [Some(0), Some(0)]);
 }
 
 #[test]

@@ -171,9 +171,10 @@ impl Agent {
             configuration,
             is_leader,
             is_removed,
-            tie: tie.map(|Tie { epoch, election_count, heard_voters, able_voters }| TieReport {
+            tie: tie.map(|Tie { epoch, election_count, earlier_election_count, heard_voters, able_voters }| TieReport {
                 epoch,
                 election_count,
+                earlier_election_count,
                 heard_voters,
                 able_voters,
             }),

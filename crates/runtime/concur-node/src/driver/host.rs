@@ -267,7 +267,11 @@ impl Host {
             }
             self.flush_links();
         }
-        if self.pulses.refresh(&self.connected_nodes) {
+        let timeout_of = |node: u64| {
+            let region = self.peer_info.get(&node)?.identity.region.as_ref()?;
+            self.resources.election_timeouts_by_region.get(region).copied()
+        };
+        if self.pulses.refresh(&self.connected_nodes, timeout_of) {
             self.notify_all_groups(GroupNotice::ResponsiveNodes(self.pulses.responsive_nodes.iter().copied().collect()));
         }
     }

@@ -23,8 +23,7 @@ pub(crate) struct Pulses {
 
 impl Pulses {
     pub(crate) fn new(election_timeout: Duration) -> Self {
-        let timeout_ticks = (election_timeout.div_duration_f64(TICK_INTERVAL).ceil() as u64).max(PULSES_PER_TIMEOUT);
-        Self { timeout_ticks, tick_count: 0, heard_at: BTreeMap::new(), responsive_nodes: BTreeSet::new() }
+        Self { timeout_ticks: to_ticks(election_timeout), tick_count: 0, heard_at: BTreeMap::new(), responsive_nodes: BTreeSet::new() }
     }
 
     pub(super) fn record(&mut self, node: u64) {
@@ -37,10 +36,35 @@ impl Pulses {
         self.tick_count.is_multiple_of((self.timeout_ticks / PULSES_PER_TIMEOUT).min(INTERVAL_TICKS_MAX))
     }
 
-    /// Recomputes the responsive nodes, and returns whether they have changed.
-    pub(super) fn refresh(&mut self, connected_nodes: &BTreeSet<u64>) -> bool {
-        self.heard_at.retain(|node, heard_at| connected_nodes.contains(node) && self.tick_count - *heard_at <= self.timeout_ticks);
+    /// Recomputes the responsive nodes, and returns whether they have changed. A near node may have a shorter timeout than the cluster's.
+    pub(super) fn refresh(&mut self, connected_nodes: &BTreeSet<u64>, timeout_of: impl Fn(u64) -> Option<Duration>) -> bool {
+        let timeout_ticks = |node: u64| timeout_of(node).map_or(self.timeout_ticks, to_ticks);
+        self.heard_at.retain(|node, heard_at| connected_nodes.contains(node) && self.tick_count - *heard_at <= timeout_ticks(*node));
         let previous_nodes = std::mem::replace(&mut self.responsive_nodes, self.heard_at.keys().copied().collect());
         previous_nodes != self.responsive_nodes
+    }
+}
+
+fn to_ticks(timeout: Duration) -> u64 {
+    (timeout.div_duration_f64(TICK_INTERVAL).ceil() as u64).max(PULSES_PER_TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn near_node_is_suspected_before_a_distant_one() {
+        let (near, distant) = (1, 2);
+        let connected_nodes = BTreeSet::from([near, distant]);
+        let mut pulses = Pulses::new(Duration::from_secs(3));
+        pulses.record(near);
+        pulses.record(distant);
+
+        for _ in 0..15 {
+            pulses.tick();
+        }
+        pulses.refresh(&connected_nodes, |node| (node == near).then_some(Duration::from_secs(1)));
+        assert_eq!(pulses.responsive_nodes, BTreeSet::from([distant]));
     }
 }

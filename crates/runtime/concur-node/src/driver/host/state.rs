@@ -46,6 +46,8 @@ pub(crate) struct HostResources {
     /// How long one write or sync of the log may take before the node isolates itself.
     pub(crate) log_stall_time: Duration,
     pub(crate) election_timeout: Duration,
+    /// The shortest election timeout of a group that has members on this node and in that region.
+    pub(crate) election_timeouts_by_region: BTreeMap<String, Duration>,
     pub(crate) write_behind: SharedWriteBehind,
     /// Declared after its writers, because dropping it releases the directory lock.
     pub(crate) data_dir: DataDir,
