@@ -6,6 +6,7 @@
 //!
 //! A [`Mode`] supplies everything else: the groups, the clients, the operator and the checkers. Each kind of run has one.
 
+pub(crate) mod bad_link;
 mod clock;
 mod corruption;
 mod cpu_account;

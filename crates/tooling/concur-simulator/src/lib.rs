@@ -80,6 +80,7 @@ pub use checkers::chains::{ApplyRecord, ChainHistory, MachineRecords};
 pub use checkers::decisions::Decisions;
 pub use checkers::instrumented_machine::{InstrumentedMachine, is_chain_key};
 pub use checkers::ledger::{Violation, chain_divergence};
+pub use cluster::bad_link::Impairment;
 pub use cluster::event_loop::Pending;
 pub use cluster::events::{InflightMessage, MachineEvent, ModeEvent};
 pub use cluster::local_group::{LocalGroup, StateEntries, group_id, group_index};

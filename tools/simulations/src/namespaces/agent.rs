@@ -466,6 +466,7 @@ pub(super) impl World<'_> {
             tie: replica.tie().map(|tie| concur_directory::TieReport {
                 epoch: tie.epoch,
                 election_count: tie.election_count,
+                earlier_election_count: tie.earlier_election_count,
                 heard_voters: tie.heard_voters,
                 able_voters: tie.able_voters,
             }),

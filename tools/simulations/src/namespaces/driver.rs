@@ -75,6 +75,7 @@ impl<'a> Mode<'a> for NamespaceRun {
             let quorums = &mut world.run.ledger.groups.entry(group).or_default().quorums;
             quorums.record_member(replica.settings(), replica.role())?;
             world.coverage.extend(quorums.has_tie_break(replica.settings().config.epoch).then_some("tie broken"));
+            world.coverage.extend(out.trace_notes.iter().map(|(note, _)| *note).filter(|note| *note == "region relapsed"));
         }
         if let Some((cost, process)) = world.run.cost.as_ref().zip(world.nodes[node].process.as_mut()) {
             process.step_cost += Duration::from_nanos(std::mem::take(&mut local.input).step_cost_ns(cost, applied_count, out));

@@ -47,6 +47,7 @@ pub(super) struct GroupHistory {
     pub(super) last_applied: Option<WriteId>,
     /// The last acknowledged write.
     pub(super) last_acknowledged: Option<WriteId>,
+    pub(super) acknowledged_count: u64,
     /// The most commands that a replica had applied when it answered a client. Only runs with two regions have this and `quorums`.
     pub(super) revealed_count: u64,
     pub(super) quorums: CountedQuorums,
@@ -138,6 +139,7 @@ impl Ledger {
         self.coverage.extend((!history.successors.is_empty()).then_some("replaced namespace written"));
         self.coverage.extend(pending.values().any(|order| order.name != history.name).then_some("bystander written during a succession"));
         self.group_mut(group).last_acknowledged = Some(write);
+        self.group_mut(group).acknowledged_count += 1;
         is_applied
             .then_some(())
             .ok_or_else(|| Violation::new("durability", format!("write {} was acknowledged but never applied", write.0)))

@@ -1,8 +1,10 @@
 //! Links between nodes, and between clients and nodes.
 
+use super::bad_link::{BadLink, Impairment};
 use crate::fault::{Episode, Fault};
 use crate::schedule::Network;
-use concur_base::{ReplicaId, ReplicaSet, Rng};
+use concur_base::{ReplicaId, ReplicaSet, Rng, Time};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The state of all links.
@@ -17,6 +19,8 @@ pub struct Links {
     message_faults: Vec<Episode>,
     /// Flapping partitions that are cut at this moment.
     flapping_episodes: Vec<usize>,
+    /// The impaired links, by sender and receiver.
+    bad_links: BTreeMap<(usize, usize), BadLink>,
     loss_per_million: u32,
 }
 
@@ -38,6 +42,7 @@ impl Links {
             client_cut_counts,
             message_faults: Vec::new(),
             flapping_episodes: Vec::new(),
+            bad_links: BTreeMap::new(),
             loss_per_million: network.loss_per_million,
         }
     }
@@ -60,6 +65,7 @@ impl Links {
         self.client_cut_counts.fill(0);
         self.message_faults.clear();
         self.flapping_episodes.clear();
+        self.bad_links.clear();
         self.loss_per_million = 0;
     }
 
@@ -95,6 +101,21 @@ impl Links {
     pub fn set_direction_cut(&mut self, from: usize, to: usize, is_active: bool) {
         let cut_count = self.cut_count_mut(from, to);
         *cut_count = if is_active { *cut_count + 1 } else { cut_count.saturating_sub(1) };
+    }
+
+    /// Impairs or repairs one direction of a link.
+    pub fn set_impairment(&mut self, from: usize, to: usize, impairment: Option<Impairment>) {
+        match impairment {
+            Some(impairment) => self.bad_links.insert((from, to), BadLink::new(impairment)),
+            None => self.bad_links.remove(&(from, to)),
+        };
+    }
+
+    /// Delays or drops a delivery if its link is impaired.
+    pub(crate) fn impair(&mut self, link: (usize, usize), size_bytes: usize, delivery: &mut Delivery, now: Time, rng: &mut Rng) {
+        if let Some(bad_link) = self.bad_links.get_mut(&link) {
+            delivery.original_delay = delivery.original_delay.and_then(|delay| Some(delay + bad_link.delay(size_bytes, now, rng)?));
+        }
     }
 
     /// Starts or heals a flapping partition.

@@ -28,6 +28,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             return;
         }
         let mut delivery = self.links.generate_delivery(&self.schedule.network, from, to, &mut self.rng);
+        self.links.impair((from, to), outgoing.bytes.len(), &mut delivery, self.now, &mut self.rng);
         if M::DELAYS_STALE_MESSAGES && self.strikes(from, Fault::Stale, LATE_MESSAGES_PER_MILLION) {
             delivery.original_delay = delivery.original_delay.map(|delay| delay + self.random_millis(100, 4000));
         }

@@ -19,7 +19,8 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         for peer in (0..self.nodes.len()).filter(|&peer| peer != node) {
             let is_compatible = self.nodes[peer].runs_other_version == self.nodes[node].runs_other_version;
             if is_compatible && self.are_connected(node, peer) && !self.rejects_peer(peer, node) {
-                let delivery = self.links.generate_delivery(&self.schedule.network, node, peer, &mut self.rng);
+                let mut delivery = self.links.generate_delivery(&self.schedule.network, node, peer, &mut self.rng);
+                self.links.impair((node, peer), 1, &mut delivery, now, &mut self.rng);
                 self.nodes[peer].pulses.extend(delivery.original_delay.filter(|delay| *delay < election).map(|_| (node, now)));
             }
         }

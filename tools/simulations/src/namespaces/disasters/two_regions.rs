@@ -3,7 +3,10 @@
 //! A run has two phases. In the first, outages of sites overlap with faults, moves and sometimes disasters, and only safety is checked.
 //! In the second, `trials` tests the product's verdict against its outcome: each region is lost in turn, once the product calls the
 //! namespaces protected. `sites` is the layout, and `outages` has the ways to lose a site.
+//!
+//! Some runs have neither phase. They test the namespaces' availability with one of the `bad_links` between the regions.
 
+mod bad_links;
 mod outages;
 mod sites;
 mod trials;
@@ -26,6 +29,7 @@ use crate::namespaces::run::{CLIENT, OPERATOR, new_script, run_world, short_or_l
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_NAME, World};
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
+use bad_links::BadLinksExt;
 use concur_base::Rng;
 use concur_directory::{AdminRequest, DirectoryRequest, NodeState, Placement, RegionRule, Survival};
 use concur_simulator::kind::Ordering;
@@ -37,6 +41,8 @@ use std::time::Duration;
 
 /// The length of the first phase. It has room for two tie-breaks.
 const ACTIVE_TIME: Duration = Duration::from_secs(14);
+/// The last of each such interval of seeds has a bad link.
+const BAD_LINK_SEED_INTERVAL: u64 = 10;
 
 pub(crate) const SUITE: Suite = Suite {
     flag: "--two-regions",
@@ -57,6 +63,10 @@ pub(crate) const SUITE: Suite = Suite {
         "survived isolation",
         "survived a cut between the regions",
         "survived a one-way cut",
+        "served despite a flapping link",
+        "served despite a lossy link",
+        "served despite a slow link",
+        "region relapsed",
         "region lost during a move",
         "region lost during sleep",
         "opposite region lost after failback",
@@ -98,10 +108,14 @@ impl World<'_> {
         self.lay_out_sites();
         self.populate_sites()?;
 
-        self.run_overlapping_outages(turns)?;
-        self.repair_everything()?;
-
-        self.run_trials()?;
+        if self.schedule.seed % BAD_LINK_SEED_INTERVAL == BAD_LINK_SEED_INTERVAL - 1 {
+            self.repair_everything()?;
+            self.run_bad_link_trial()?;
+        } else {
+            self.run_overlapping_outages(turns)?;
+            self.repair_everything()?;
+            self.run_trials()?;
+        }
         self.repair_until(Self::check_nothing_missing, |_, _| true)?;
         self.check_audit_log()
     }

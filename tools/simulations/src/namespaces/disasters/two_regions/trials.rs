@@ -27,6 +27,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 const VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a run waits for protection after a disaster, which may have left the primary namespace in one region.
 const PROTECTION_TIMEOUT_AFTER_DISASTER: Duration = Duration::from_secs(10);
+/// The longest hold-down of a region that has relapsed: 32 times ten election timeouts.
+const HOLD_DOWN_MAX: Duration = Duration::from_secs(240);
 
 #[ext(TrialsExt)]
 pub(super) impl World<'_> {
@@ -167,9 +169,10 @@ pub(super) impl World<'_> {
 
     /// Failback needs no operator either.
     fn require_protection(&mut self) -> Result<(), Violation> {
-        let Some((group, gap)) = self.wait_for_protection(CONVERGENCE_TIMEOUT)? else { return Ok(()) };
+        let timeout = if self.coverage.contains("region relapsed") { CONVERGENCE_TIMEOUT + HOLD_DOWN_MAX } else { CONVERGENCE_TIMEOUT };
+        let Some((group, gap)) = self.wait_for_protection(timeout)? else { return Ok(()) };
         self.note_state();
-        let message = format!("after {CONVERGENCE_TIMEOUT:?} without faults, {} is not protected: {gap}", self.describe(group));
+        let message = format!("after {timeout:?} without faults, {} is not protected: {gap}", self.describe(group));
         Err(Violation::new("liveness", message))
     }
 
