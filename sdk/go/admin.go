@@ -81,7 +81,7 @@ func (r *adminRouter) Invoke(ctx context.Context, method string, request, reply 
 		if err != nil {
 			err, referrals = asRejection(err), nil
 		} else {
-			err = chosen.supervise(ctx, namespace, mayAbandon, func(ctx context.Context) error {
+			err = chosen.supervise(ctx, namespace, mayAbandon, chosen.isHung, func(ctx context.Context) error {
 				return r.send(ctx, chosen.ClientConn, namespace, method, request, reply, options)
 			})
 		}

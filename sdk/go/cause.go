@@ -21,6 +21,7 @@ const (
 	causeLeasedKey        Cause = "leased_key"
 	causeMissingUser      Cause = "missing_user"
 	causeNoLeader         Cause = "no_leader"
+	causeNoQuorum         Cause = "no_quorum"
 	causeOverloaded       Cause = "overloaded"
 	causePermissionDenied Cause = "permission_denied"
 	causeReadOnlyShard    Cause = "read_only_shard"

@@ -46,8 +46,9 @@ type Cluster struct {
 
 	spreadWarning sync.Once
 
-	mutex     sync.Mutex
-	endpoints map[string]*endpointState
+	mutex          sync.Mutex
+	endpoints      map[string]*endpointState
+	linksCheckedAt time.Time
 }
 
 // Connect waits until one of the endpoints responds. They may be any nodes of the cluster.

@@ -80,28 +80,39 @@ func (c *Cluster) connectAny(ctx context.Context, endpoints []string, namespace 
 	return nil, rejectf(codes.Unavailable, "concur: cannot connect to any of %v: %s", endpoints, status.Convert(cause).Message())
 }
 
-// awaitReachable returns the addresses that are connected, and dials the others. It waits for new addresses only while none is healthy.
+// awaitReachable returns the addresses that are connected, and dials the others. It waits for new addresses only while none is healthy,
+// and for a replaced link only while no other responds. A silent address is returned only if there is no other.
 func (c *Cluster) awaitReachable(ctx context.Context, urls []string) []string {
 	for {
-		var reachable []string
-		isDialing, hasHealthy := false, false
+		var reachable, silent []string
+		isDialing, isRedialing, hasHealthy := false, false, false
 		for _, url := range urls {
 			candidate, err := c.link(url, 0)
 			if err != nil {
 				continue
 			}
-			switch candidate.GetState() {
-			case connectivity.Ready:
+			switch state := candidate.GetState(); {
+			case state == connectivity.Ready && candidate.isSilent():
+				silent = append(silent, url)
+			case state == connectivity.Ready:
 				reachable = append(reachable, url)
 				hasHealthy = hasHealthy || !candidate.hasFailedRecently()
-			case connectivity.Idle, connectivity.Connecting:
+			case state == connectivity.Idle || state == connectivity.Connecting:
 				candidate.Connect()
-				isDialing = isDialing || time.Since(candidate.createdAt) < firstDialTime
+				isNew := time.Since(candidate.createdAt) < firstDialTime
+				isDialing = isDialing || isNew && !candidate.isReplacement
+				isRedialing = isRedialing || isNew && candidate.isReplacement
 			}
 		}
-		if hasHealthy || !isDialing || !sleep(ctx, time.Millisecond) {
-			return reachable
+
+		shouldWait := isDialing && !hasHealthy || isRedialing && len(reachable) == 0
+		if shouldWait && sleep(ctx, time.Millisecond) {
+			continue
 		}
+		if len(reachable) == 0 {
+			return silent
+		}
+		return reachable
 	}
 }
 
@@ -194,8 +205,9 @@ func (c *Cluster) recordFailure(failed *link) {
 	state := c.stateOf(failed.endpoint)
 	state.failedAt = time.Now()
 	failed.failedAt.Store(new(state.failedAt))
-	if !state.isOneNode && failed.GetState() != connectivity.TransientFailure {
-		state.current = (slices.Index(state.links, failed) + 1) % balancedLinksMax
+	index := slices.Index(state.links, failed)
+	if index >= 0 && !state.isOneNode && failed.GetState() != connectivity.TransientFailure {
+		state.current = (index + 1) % balancedLinksMax
 	}
 }
 

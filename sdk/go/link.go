@@ -2,6 +2,7 @@ package concur
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +22,8 @@ const (
 	overloadTimeMax = time.Second
 	// refusalTime is how long a node that has denied its membership is not asked again.
 	refusalTime = time.Second
-	// hangCheck is the key of the liveness checks during slow calls, for which new calls do not wait. It is no valid namespace.
-	hangCheck = "@hang"
+	// idleTimeMax is how long a link is trusted without a response. A write that a NAT drops would have an unknown outcome.
+	idleTimeMax = 10 * time.Second
 )
 
 // A link is a connection that all namespaces share, and what is known of the node at its end. It adds no credentials to calls.
@@ -31,13 +32,18 @@ type link struct {
 	cluster   *Cluster
 	endpoint  string
 	createdAt time.Time
+	// retired ends once another link has replaced this one, which has left a check unanswered.
+	retired       context.Context
+	retire        context.CancelFunc
+	isReplacement bool
 
-	failedAt, overloadedSince atomic.Pointer[time.Time]
+	failedAt, overloadedSince, respondedAt atomic.Pointer[time.Time]
+	lateCheckCount                         atomic.Int32
 	// callCount counts the open calls and streams.
 	callCount atomic.Int32
 	// maySpread is set once a confirmed member was followed by a non-member, as behind a proxy that chooses a node for each request.
 	maySpread atomic.Bool
-	// checks maps a namespace to the latest *nodeCheck of the node's membership, and "" to that of its liveness.
+	// checks maps a namespace to the latest *nodeCheck of the node's membership, and "" to that of its liveness. Late calls add other keys.
 	checks sync.Map
 }
 
@@ -50,9 +56,11 @@ type nodeCheck struct {
 
 func newLink(cluster *Cluster, endpoint string, connection *grpc.ClientConn) *link {
 	l := &link{ClientConn: connection, cluster: cluster, endpoint: endpoint, createdAt: time.Now()}
+	l.retired, l.retire = context.WithCancel(context.Background())
+	l.respondedAt.Store(&l.createdAt)
 	// After a reconnection, another node may be at the end.
 	go func() {
-		for state := l.GetState(); l.WaitForStateChange(cluster.dialer.Ctx(), state); state = l.GetState() {
+		for state := l.GetState(); state != connectivity.Shutdown && l.WaitForStateChange(cluster.dialer.Ctx(), state); state = l.GetState() {
 			if state == connectivity.Ready {
 				l.checks.Clear()
 			}
@@ -68,6 +76,10 @@ func (l *link) verify(ctx context.Context, namespace string) error {
 		return err
 	}
 
+	if age(*l.respondedAt.Load()) > idleTimeMax {
+		l.expireCheck(namespace)
+	}
+
 	entry, isKnown := l.checks.Load(namespace)
 	if !isKnown {
 		entry, isKnown = l.checks.LoadOrStore(namespace, &nodeCheck{startedAt: time.Now(), done: make(chan struct{})})
@@ -75,26 +87,31 @@ func (l *link) verify(ctx context.Context, namespace string) error {
 	check := entry.(*nodeCheck)
 	if !isKnown {
 		go func() {
-			check.err = l.ask(namespace)
-			close(check.done)
-			if check.err != nil {
+			check.err = l.runCheck(namespace)
+			if check.err == nil {
+				l.respondedAt.Store(new(time.Now()))
+			} else {
 				time.AfterFunc(refusalTime, func() { l.checks.CompareAndDelete(namespace, check) })
 			}
+			close(check.done)
 		}()
 	}
 
 	select {
 	case <-check.done:
 		return check.err
+	case <-l.retired.Done():
+		return status.Errorf(codes.DeadlineExceeded, "concur: %s does not respond", l.endpoint)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (l *link) ask(namespace string) error {
-	ctx, cancel := context.WithTimeout(l.cluster.dialer.Ctx(), nodeTimeout)
-	defer cancel()
-	if namespace == "" || namespace == hangCheck {
+func (l *link) ask(ctx context.Context, key string) error {
+	if namespace, isQuorumCheck := strings.CutPrefix(key, quorumCheck); isQuorumCheck {
+		return l.askForQuorum(ctx, namespace)
+	}
+	if isLivenessCheck(key) {
 		_, err := requestLocation(ctx, l.ClientConn, "", new(metadata.MD))
 		if code := status.Code(err); rejectionOf(err) == nil && (code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled) {
 			return err
@@ -104,7 +121,7 @@ func (l *link) ask(namespace string) error {
 
 	// Only a member passes a call on to the namespace's services. A member of a tree says that it is not a store.
 	var trailer metadata.MD
-	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs("concur-namespace", namespace))
+	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs("concur-namespace", key))
 	_, err := grpc_health_v1.NewHealthClient(l).Check(ctx, &grpc_health_v1.HealthCheckRequest{}, grpc.Trailer(&trailer))
 	if err = withRejection(err, trailer); status.Code(err) == codes.Unimplemented && !lacksMethod(err) {
 		return nil
@@ -124,25 +141,15 @@ func (l *link) expireCheck(namespace string) {
 	}
 }
 
-// isHung reports whether the node leaves a trivial call unanswered, and records that as a failure. A slow call alone proves nothing.
-func (l *link) isHung() bool {
-	l.expireCheck(hangCheck)
-	isHung := status.Code(l.verify(context.Background(), hangCheck)) == codes.DeadlineExceeded
-	if isHung {
-		l.cluster.recordFailure(l)
-	}
-	return isHung
-}
-
 func (l *link) hasFailedRecently() bool {
 	failedAt := l.failedAt.Load()
 	return failedAt != nil && time.Since(*failedAt) < penaltyTime
 }
 
-// supervise makes a call, and makes its node the last choice if that fails it or hangs. The connection to a hung node stays ready.
+// supervise makes a call, and makes its node the last choice if that fails it, or is bad while the call is late.
 //
 // A call that may be abandoned then fails. A write keeps waiting, because a paused node may still report its outcome.
-func (l *link) supervise(ctx context.Context, namespace string, mayAbandon bool, send func(context.Context) error) error {
+func (l *link) supervise(ctx context.Context, namespace string, mayAbandon bool, isBad func() bool, send func(context.Context) error) error {
 	l.callCount.Add(1)
 	defer l.callCount.Add(-1)
 
@@ -150,8 +157,11 @@ func (l *link) supervise(ctx context.Context, namespace string, mayAbandon bool,
 	defer abandon()
 	watchdog := time.AfterFunc(probeInterval, func() {
 		for attempt.Err() == nil {
-			if l.isHung() && mayAbandon {
-				abandon()
+			if isBad() {
+				l.cluster.recordFailure(l)
+				if mayAbandon {
+					abandon()
+				}
 			}
 			sleep(attempt, probeInterval)
 		}
@@ -160,7 +170,7 @@ func (l *link) supervise(ctx context.Context, namespace string, mayAbandon bool,
 
 	err := send(attempt)
 	if status.Code(err) == codes.Canceled && attempt.Err() != nil && ctx.Err() == nil {
-		return status.Errorf(codes.Unavailable, "concur: %s does not respond", l.endpoint)
+		return status.Errorf(codes.Unavailable, "concur: %s does not respond, or has no quorum", l.endpoint)
 	}
 	l.recordResult(namespace, err)
 	return err
@@ -169,6 +179,7 @@ func (l *link) supervise(ctx context.Context, namespace string, mayAbandon bool,
 func (l *link) recordResult(namespace string, err error) {
 	if err == nil {
 		l.overloadedSince.Store(nil)
+		l.respondedAt.Store(new(time.Now()))
 		return
 	}
 	switch code := status.Code(err); {

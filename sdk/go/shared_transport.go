@@ -37,7 +37,10 @@ func (t *sharedTransport) call(ctx context.Context, g *group, method string, req
 	if !isLogin {
 		ctx = t.withToken(ctx)
 	}
-	isRepeatable := slices.Contains(repeatedReads, method) || isIdempotent(method) || ctx.Value(repeatableKey{}) != nil
+	isRead := slices.Contains(repeatedReads, method)
+	// These wait on purpose, and their member notices by itself that it is cut off.
+	isLockCall := strings.HasPrefix(method, "/concur.lock.v1.Locks/")
+	isRepeatable := isRead || isIdempotent(method) || ctx.Value(repeatableKey{}) != nil
 	needsLeader := !isWeak && (isLogin || strings.HasPrefix(method, "/etcdserverpb.KV/") || strings.HasPrefix(method, "/etcdserverpb.Lease/"))
 
 	located := t.router.location.Load()
@@ -52,8 +55,9 @@ func (t *sharedTransport) call(ctx context.Context, g *group, method string, req
 			return err
 		}
 		attempt, asksForLeader := requireLeader(ctx, chosen, needsLeader && hasOtherMember && refusalCount < voterCount)
-		mayAbandon := isRepeatable && (hasOtherMember || isWeak)
-		err = chosen.supervise(attempt, located.name, mayAbandon, func(ctx context.Context) error { return send(ctx, chosen.ClientConn) })
+		mayAbandon := isRepeatable && (hasOtherMember || isWeak || isRead)
+		isBad := func() bool { return chosen.isHung() || !isLockCall && chosen.isCutOff(located) }
+		err = chosen.supervise(attempt, located.name, mayAbandon, isBad, func(ctx context.Context) error { return send(ctx, chosen.ClientConn) })
 		if asksForLeader && rejectionOf(err) != nil && CauseOf(err) == causeNoLeader {
 			continue
 		}
@@ -95,8 +99,13 @@ func (t *sharedTransport) openStream(ctx context.Context, g *group, method strin
 
 	isResumed := method == pb.Watch_Watch_FullMethodName || method == pb.Lease_LeaseKeepAlive_FullMethodName
 	located := t.router.location.Load()
-	stream := &supervisedStream{link: chosen, namespace: located.name, abandon: cancel, mayAbandon: isResumed && located.voterCount > 1}
-	ctx, stream.asksForLeader = requireLeader(ctx, chosen, stream.mayAbandon)
+	stream := &supervisedStream{link: chosen, located: located, cancel: cancel, mayAbandon: isResumed}
+	if isResumed {
+		// Another call may find out that the node hangs, while this stream is idle.
+		detach := context.AfterFunc(chosen.retired, stream.abandon)
+		context.AfterFunc(ctx, func() { detach() })
+	}
+	ctx, stream.asksForLeader = requireLeader(ctx, chosen, isResumed && located.voterCount > 1)
 	for refusalCount := 0; ; refusalCount++ {
 		stream.ClientStream, err = open(ctx, chosen.ClientConn)
 		if err != nil || !chosen.maySpread.Load() || refusalCount == balancedLinksMax || !endsAtOnce(stream) {
@@ -194,22 +203,27 @@ func (t *sharedTransport) voters() []string {
 	return slices.Clone(t.router.location.Load().voters)
 }
 
-// A supervisedStream ends with UNAVAILABLE if its node hangs after a request, or is cut off, so that it resumes elsewhere.
+// A supervisedStream ends with UNAVAILABLE if its node hangs or is cut off, so that it resumes elsewhere.
 type supervisedStream struct {
 	grpc.ClientStream
-	link      *link
-	namespace string
-	abandon   context.CancelFunc
+	link    *link
+	located *location
+	cancel  context.CancelFunc
 
 	mayAbandon, asksForLeader bool
 	awaitsReply, isAbandoned  atomic.Bool
 }
 
+func (s *supervisedStream) abandon() {
+	s.isAbandoned.Store(true)
+	s.cancel()
+}
+
 func (s *supervisedStream) SendMsg(message any) error {
 	if s.mayAbandon && !s.awaitsReply.Swap(true) {
 		time.AfterFunc(probeInterval, func() {
-			if s.awaitsReply.Swap(false) && s.link.isHung() {
-				s.isAbandoned.Store(true)
+			if s.awaitsReply.Swap(false) && (s.link.isHung() || s.link.isCutOff(s.located)) {
+				s.link.cluster.recordFailure(s.link)
 				s.abandon()
 			}
 		})
@@ -225,7 +239,7 @@ func (s *supervisedStream) RecvMsg(message any) error {
 	}
 
 	failure := withRejection(err, s.Trailer())
-	s.link.recordResult(s.namespace, failure)
+	s.link.recordResult(s.located.name, failure)
 	// clientv3 would end the watches and renewals after etcd's own text.
 	if s.isAbandoned.Load() || s.asksForLeader && CauseOf(failure) == causeNoLeader {
 		return status.Errorf(codes.Unavailable, "concur: %s does not respond, or has no leader", s.link.endpoint)

@@ -4,6 +4,7 @@ import signal
 import threading
 
 from applications import applications_come_back_by_themselves, applications_follow_the_restore_of_a_cluster, applications_start_lazily_and_follow_a_restore
+from bad_nodes import clients_leave_bad_nodes, clients_leave_bad_nodes_in_time
 from cluster import StartMode
 from fixture import TIMEOUT_MS, Driver, Fixture, ScenarioCluster
 from keyspaces import (
@@ -14,6 +15,7 @@ from keyspaces import (
 )
 from lock_rounds import locks_exclude_each_other
 from rolling_restarts import rolling_restarts_fail_no_call_under_epaxos, rolling_restarts_fail_no_call_under_raft
+from takeovers import locks_survive_a_takeover, short_locks_are_refused_between_two_regions
 from testkit import encode, in_background, issue_certificate, wait_for
 
 LEVELS = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"]
@@ -339,11 +341,13 @@ SCENARIOS = [
     logins_reach_only_members_and_outlast_tokens,
     recommended_cluster_is_verified_and_rebuilds_a_disk,
     counter_and_watch_survive_a_move_and_a_killed_leader,
+    clients_leave_bad_nodes,
     dropped_reply_has_an_unknown_outcome,
     watch_fails_after_compaction_or_replacement,
     watch_survives_a_restart_but_not_an_offline_restore,
     read_tokens_pass_between_languages,
     paused_holder_loses_its_lock,
+    short_locks_are_refused_between_two_regions,
     cancelled_waits_lose_nothing,
     cancelled_release_and_repeated_close_free_locks,
     forked_python_child_owns_no_lock,
@@ -359,5 +363,5 @@ SCENARIOS = [
     rolling_restarts_fail_no_call_under_epaxos,
 ]
 # These take minutes or assert times, so each runs alone, and `--quick` omits them.
-TIMED_SCENARIOS = [applications_come_back_by_themselves, applications_follow_the_restore_of_a_cluster]
+TIMED_SCENARIOS = [applications_come_back_by_themselves, applications_follow_the_restore_of_a_cluster, clients_leave_bad_nodes_in_time, locks_survive_a_takeover]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go", causes_reach_go_and_json_streams: "go"}

@@ -26,6 +26,10 @@ class ProxiedCluster(Cluster):
         for proxy in self.proxies.values():
             proxy.cut_connections()
 
+    def forget_connections(self) -> None:
+        for proxy in self.proxies.values():
+            proxy.forget_connections()
+
 
 class Proxy:
     def __init__(self, target: str) -> None:
@@ -33,6 +37,8 @@ class Proxy:
         self.address, self.target = f"127.0.0.1:{port}", target
         self.connections: set[socket.socket] = set()
         self._streams: list[bytearray] = []
+        # The forgotten connections, and the requests that each has dropped.
+        self._dropped: dict[socket.socket, bytearray] = {}
         self.reset()
         in_background(self._accept, socket.create_server(("127.0.0.1", port)))
 
@@ -59,6 +65,15 @@ class Proxy:
         for connection in self.connections.copy():
             _shut_down(connection)
 
+    def forget_connections(self) -> None:
+        """Drops all further bytes of the open connections without closing them, as a NAT does after an idle period. New ones work."""
+        for connection in self.connections.copy():
+            self._dropped.setdefault(connection, bytearray())
+
+    def count_dropped(self, text: str) -> int:
+        """The number of forgotten connections on which a client has sent this key."""
+        return sum(_contains(stream, text) for stream in self._dropped.values())
+
     def _accept(self, listener: socket.socket) -> None:
         while True:
             in_background(self._relay, listener.accept()[0])
@@ -69,9 +84,10 @@ class Proxy:
         def relay_replies() -> None:
             with contextlib.suppress(OSError):
                 while (reply := node.recv(65536)) and (reply := self.on_reply(request, reply)):
-                    if not is_muted.is_set():
+                    if not is_muted.is_set() and client not in self._dropped:
                         client.sendall(reply)
-            _shut_down(client)
+            if client not in self._dropped:
+                _shut_down(client)
 
         with client, socket.create_connection(("127.0.0.1", int(self.target.rpartition(":")[2]))) as node:
             for end in (client, node):
@@ -82,6 +98,9 @@ class Proxy:
 
             with contextlib.suppress(OSError):
                 while request := client.recv(65536):
+                    if client in self._dropped:
+                        self._dropped[client] += request
+                        continue
                     self.requests.append((time.monotonic(), request))
                     stream += request
                     if (key := self.muting_key) and _contains(stream, key):

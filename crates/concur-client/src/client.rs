@@ -26,7 +26,7 @@ use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -52,6 +52,8 @@ pub struct Client {
     pub(crate) inner: Arc<ClientInner>,
     /// Present in a [bound](Self::bound) client, and filled by its first response.
     bound_history: Option<Arc<OnceLock<History>>>,
+    /// Present in the clone that [grants the lease of a lock](Self::for_lock).
+    lock_ttl_s: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -137,13 +139,18 @@ impl Client {
             in_flight_permits: Semaphore::new(options.in_flight_max.min(Semaphore::MAX_PERMITS)),
             options,
         };
-        Ok(Self { inner: Arc::new(inner), bound_history: None })
+        Ok(Self { inner: Arc::new(inner), bound_history: None, lock_ttl_s: None })
     }
 
     /// A clone that stays in the history of its first response. After a restore or a recovery, members refuse its commands, and all its
     /// calls fail with [`history_ended`].
     pub(crate) fn bound(&self) -> Self {
-        Self { inner: self.inner.clone(), bound_history: Some(Arc::default()) }
+        Self { inner: self.inner.clone(), bound_history: Some(Arc::default()), lock_ttl_s: None }
+    }
+
+    /// A clone whose commands a member refuses if a lock with this TTL is too short for the namespace.
+    pub(crate) fn for_lock(&self, ttl: Duration) -> Self {
+        Self { lock_ttl_s: Some(u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX)), ..self.clone() }
     }
 
     pub(crate) fn bound_history(&self) -> Option<&History> {
@@ -238,7 +245,8 @@ impl Client {
         self.inner.token_tracker.token()
     }
 
-    /// Merges a read token. Later reads at the levels `causal` and `monotonic` see at least its positions.
+    /// Merges a read token, so that later reads at the levels that use one see at least its positions. Its writes count as this client's
+    /// own, so `read-your-writes` sees them too.
     ///
     /// # Errors
     ///
@@ -397,14 +405,34 @@ impl Client {
         self.inner.run_attempts(RetryPlan::read(deadline), open).await
     }
 
+    /// Sends an idempotent command once to one node, outside the session and without a login. Returns its reply, if it succeeds.
+    pub(crate) async fn execute_once_at(&self, node: &Arc<NodeChannel>, command: Bytes) -> Option<Bytes> {
+        let namespace = self.inner.options.namespace.clone();
+        let execute = pb::ExecuteRequest { namespace, command, token: self.command_token(), ..Default::default() };
+        let reply = node.call(|| self.command_request(execute.clone()), true).await.ok()?;
+        Some(self.record_response(reply.payload, reply.stamp, reply.namespace_id, Level::Strong).ok()?.value)
+    }
+
+    /// The token with which any other history refuses a command.
+    fn command_token(&self) -> Bytes {
+        let token = self.inner.token_tracker.token_of_latest_history();
+        match self.bound_history() {
+            Some(history) => history.restrict(token),
+            None => token,
+        }
+    }
+
+    fn command_request(&self, execute: pb::ExecuteRequest) -> Request<Call> {
+        let mut request = self.inner.request(false, Call::Execute(execute));
+        if let Some(ttl_s) = self.lock_ttl_s {
+            request.metadata_mut().insert(concur_proto::metadata::LOCK_TTL, ttl_s.into());
+        }
+        request
+    }
+
     async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
         // Sessions survive a restore. All attempts carry one token, so that the next history refuses a resent command.
-        let mut token = self.inner.token_tracker.token_of_latest_history();
-        if let Some(history) = self.bound_history() {
-            token = history.restrict(token);
-        }
-
-        let token = &token;
+        let token = &self.command_token();
         let send = |attempt: Attempt| async move {
             let deadline_ms = attempt.deadline_ms()?;
             let request = || pb::ExecuteRequest {
@@ -416,7 +444,7 @@ impl Client {
                 received_below: sequence.received_below(),
                 token: token.clone(),
             };
-            let status = match attempt.send(&self.inner, QueryCost::Bounded, || self.inner.request(false, Call::Execute(request()))).await {
+            let status = match attempt.send(&self.inner, QueryCost::Bounded, || self.command_request(request())).await {
                 Err(AttemptFailure::Failed(status)) => status,
                 result => return result.map(SendOutcome::Replied),
             };

@@ -48,19 +48,17 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Grants a lease, and keeps it alive.
-    pub(crate) async fn grant(store: &Store, ttl: Duration) -> Result<Self, ClientError> {
-        Self::grant_with_delay(store, ttl, Duration::ZERO).await
-    }
-
-    /// Grants a lease that lasts for `ttl` and `delay`, and renews it often enough for `ttl` alone.
-    pub(crate) async fn grant_with_delay(store: &Store, ttl: Duration, delay: Duration) -> Result<Self, ClientError> {
+    /// Grants a lease, and keeps it alive. Only a lock's lease has a `lock_delay`, which may be zero. It lasts that much longer, is renewed
+    /// often enough for `ttl` alone, and is refused if `ttl` is too short for the namespace.
+    pub(crate) async fn grant(store: &Store, ttl: Duration, lock_delay: Option<Duration>) -> Result<Self, ClientError> {
+        let delay = lock_delay.unwrap_or_default();
         // The store counts TTLs in whole seconds.
         let whole_ttl = Duration::from_secs(u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX));
         let ttl_s = i64::try_from(whole_ttl.saturating_add(delay).as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let sent_at = now();
         let bound_store = store.bound();
-        let grant = bound_store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?;
+        let granting_store = if lock_delay.is_some() { bound_store.for_lock(whole_ttl) } else { bound_store.clone() };
+        let grant = granting_store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?;
         let Reply::LeaseGranted { id, ttl_s, .. } = grant.value else {
             return Err(ClientError::Malformed("the reply does not match the request"));
         };

@@ -81,7 +81,8 @@ concur_base::debug_as_display!(ParseFencingTokenError);
 pub struct LockOptions {
     /// Who may hold the lock at the same time.
     pub mode: LockMode,
-    /// How long the holder relies on the lock after it sent its last successful renewal.
+    /// How long the holder relies on the lock after it sent its last successful renewal. A namespace with
+    /// `survive = "either-region"` refuses a TTL that a takeover would outlast.
     pub ttl: Duration,
     /// How much longer the lock stays taken if its holder fails. The holder is in [jeopardy](LockState::Jeopardy) meanwhile.
     pub lock_delay: Duration,
@@ -325,7 +326,8 @@ impl Store {
     ///
     /// [`LockError::Busy`], [`LockError::LimitConflict`], or any error of [`Store::lease`] or [`Store::txn`]. Once the cluster has
     /// answered, or if the client is [lazy](crate::Options::lazy), transient errors are retried until the wait time has passed.
-    /// [`ClientError::Refused`] if the lock's keys could span several shards of a keyspace. After a denial, the log names those keys.
+    /// [`ClientError::Refused`] if the [TTL](LockOptions::ttl) is too short for the namespace, or the lock's keys could span several shards
+    /// of a keyspace. After a denial, the log names those keys.
     pub async fn acquire(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock, LockError> {
         self.acquire_until(&Bytes::copy_from_slice(name.as_ref()), &options, options.deadline()).await
     }
@@ -343,7 +345,7 @@ impl Store {
         retry_if_lazy(self.options(), deadline, || self.check_single_shard(name)).await?;
 
         let probe = retry_if_lazy(self.options(), deadline, || self.is_ordered_per_key(name));
-        let grant = || retry_until(deadline, || Lease::grant_with_delay(self, options.ttl, options.lock_delay));
+        let grant = || retry_until(deadline, || Lease::grant(self, options.ttl, Some(options.lock_delay)));
         // The probe ends the call if the cluster does not answer.
         let (is_per_key, mut lease) = tokio::try_join!(probe, grant())?;
         if needs_queue && is_per_key {

@@ -84,6 +84,11 @@ impl Store {
         Self { client: self.client.bound() }
     }
 
+    /// See [`Client::for_lock`].
+    pub(crate) fn for_lock(&self, ttl: Duration) -> Self {
+        Self { client: self.client.for_lock(ttl) }
+    }
+
     /// A client that shares only the auth token with this one.
     pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
         let inner = &self.client.inner;
@@ -120,7 +125,7 @@ impl Store {
     /// # }
     /// ```
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
-        Lease::grant(self, ttl).await
+        Lease::grant(self, ttl, None).await
     }
 
     /// Applies any command of the store's state machine, and returns its whole reply. A lease grant without an ID gets a random one.
@@ -170,7 +175,7 @@ impl Store {
         self.client.token()
     }
 
-    /// Merges a read token, so that later reads at the levels `causal` and `monotonic` see at least its positions.
+    /// Merges a read token, so that later reads at the levels that use one see at least its positions, including its writes.
     ///
     /// # Errors
     ///

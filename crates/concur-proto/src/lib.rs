@@ -39,6 +39,8 @@ pub mod metadata {
     pub const CUT: &str = "concur-cut";
     /// In a request for a snapshot: the id of its backup, in 16 hexadecimal digits.
     pub const BACKUP_ID: &str = "concur-backup-id";
+    /// In a native request that grants the lease of a lock: the lock's TTL in seconds, without its lock-delay.
+    pub const LOCK_TTL: &str = "concur-optional-lock-ttl";
 }
 
 /// etcd's v3 API: key-value, watch, lease, cluster, maintenance and auth services.

@@ -84,13 +84,15 @@ impl Tree {
         self.lock_token().clone()
     }
 
-    /// Merges the [token](Self::token) of another client, so that reads at the session-based levels see what it has seen.
+    /// Merges the [token](Self::token) of another client, so that reads at the session-based levels see what it has read and written.
     ///
     /// # Errors
     ///
     /// [`Error::Refused`] if the token belongs to another cluster or history.
     pub fn merge_token(&self, token: &ReadToken) -> Result<(), Error> {
-        Ok(self.lock_token().join(token).map_err(TokenRefused::from)?)
+        let mut own_token = self.lock_token();
+        own_token.join(token).map_err(TokenRefused::from)?;
+        Ok(own_token.merge_response(token).map_err(TokenRefused::from)?)
     }
 
     /// Creates a node.

@@ -95,7 +95,8 @@ impl Pages {
 
     /// Returns a level that every shard has served.
     async fn fetch(&mut self) -> Result<Level, ClientError> {
-        let (requests, options) = (self.merge.requests(), self.options);
+        let requests = self.merge.requests();
+        let options = self.options;
         let stores = self.router.stores(requests.iter().map(|(shard, _)| shard.clone()).collect()).await?;
         let calls = stores.into_iter().zip(requests).map(|(store, (shard, range))| async move {
             let result = match store.run_range(options, range.clone()).await {

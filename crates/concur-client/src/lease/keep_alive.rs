@@ -1,25 +1,32 @@
 //! [`KeepAlive`]: the renewals of one lease.
 //!
 //! A short lease would end before a request to a paused member times out, and a shorter timeout would fail every renewal in a slow cluster.
-//! So a late renewal is *hedged*: another one goes to the next member, and the first reply counts.
+//! So a late renewal is *hedged*: it also goes to every member, and the first reply counts. Trying them in turn would not do: while one
+//! region takes over from another, half of them are silent, and the others answer only once they have a leader.
 
+use crate::connection::members::NodeChannel;
 use crate::connection::nearest::{NearestMember, Route};
 use crate::error::is_history_ended;
 use crate::lease::now;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
+use concur_base::Wire;
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::{Command, KvError, LeaseId, Reply};
-use concur_kv_api::backend::MISMATCHED_REPLY;
+use concur_kv_api::backend::{MISMATCHED_REPLY, decode_reply};
 use concur_proto::etcdserverpb::LeaseKeepAliveRequest;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tonic::Status;
 
 /// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
-/// The number of hedged requests that fit in the interval between two renewals.
-const HEDGES_PER_INTERVAL: u32 = 3;
+/// A renewal is late after this fraction of the interval between two renewals.
+const LATE_FRACTION: u32 = 3;
+/// The hedges at one node are at least this fraction of that interval apart.
+const HEDGE_PAUSE_FRACTION: u32 = 10;
 /// The TTL that is assumed until a reply has reported it.
 const ASSUMED_TTL: Duration = Duration::from_secs(3);
 /// The delay before a failed renewal is retried.
@@ -115,37 +122,87 @@ impl KeepAlive {
 
     /// Returns the time at which the answered request was sent, and the TTL.
     async fn renew(&self) -> Result<(Duration, i64), ClientError> {
-        let (client, mut requests) = (&self.store.client().inner, JoinSet::new());
-        loop {
-            let member = NearestMember::choose(client, Route::Quorum).unwrap_or_else(|| client.members.current());
-            requests.spawn(self.clone().send_renewal());
-            let may_hedge = requests.len() < client.members.candidates().len();
-            tokio::select! {
-                biased;
-                Some(result) = requests.join_next() => return result.unwrap_or_else(|error| Err(ClientError::Unknown(error.to_string().into()))),
-                () = tokio::time::sleep(self.interval() / HEDGES_PER_INTERVAL), if may_hedge => {}
+        let client = &self.store.client().inner;
+        let member = NearestMember::choose(client, Route::Quorum).unwrap_or_else(|| client.members.current());
+        let (sent_at, ttl_s) = tokio::select! {
+            biased;
+            result = Box::pin(self.send_renewal()) => result?,
+            (node, renewal) = self.hedge() => {
+                if node.address != member.address {
+                    client.fail_over(&member);
+                    client.members.switch_to(&node.address, &client.options);
+                }
+                renewal
             }
-            client.fail_over(&member);
-        }
+        };
+        if ttl_s > 0 { Ok((sent_at, ttl_s)) } else { Err(KvError::LeaseNotFound.into()) }
     }
 
-    async fn send_renewal(self) -> Result<(Duration, i64), ClientError> {
+    async fn send_renewal(&self) -> Result<(Duration, i64), ClientError> {
         let sent_at = now();
         let ttl_s = if self.uses_etcd_api {
             renew_through_etcd_api(self.store.client(), self.id).await?
         } else {
             renew_natively(&self.store, self.id).await?
         };
-        if ttl_s > 0 { Ok((sent_at, ttl_s)) } else { Err(KvError::LeaseNotFound.into()) }
+        Ok((sent_at, ttl_s))
+    }
+
+    /// Once the renewal is late, keeps a request open at every candidate. Returns the first that succeeds, and leaves errors to the renewal.
+    async fn hedge(&self) -> (Arc<NodeChannel>, (Duration, i64)) {
+        // The delay counts from the first attempt, so that a retry does not interrupt the hedges.
+        let first_attempt_at = if self.renewed_at.is_zero() { now() } else { self.renewed_at + self.interval() };
+        tokio::time::sleep((first_attempt_at + self.interval() / LATE_FRACTION).saturating_sub(now())).await;
+
+        let mut requests = FuturesUnordered::new();
+        let mut hedged_addresses = BTreeSet::new();
+        loop {
+            // The renewal may find further members meanwhile.
+            let candidates = self.store.client().inner.members.candidates();
+            let has_choice = candidates.len() > 1;
+            for node in candidates {
+                if has_choice && hedged_addresses.insert(node.address.clone()) {
+                    requests.push(self.renew_at(node));
+                }
+            }
+
+            tokio::select! {
+                Some(success) = requests.next() => return success,
+                () = tokio::time::sleep(self.interval() / HEDGE_PAUSE_FRACTION) => {}
+            }
+        }
+    }
+
+    /// Repeats the renewal at one node until it succeeds. A member without a leader holds the request until it has one.
+    async fn renew_at(&self, node: Arc<NodeChannel>) -> (Arc<NodeChannel>, (Duration, i64)) {
+        loop {
+            let sent_at = now();
+            if let Some(ttl_s) = self.send_hedge(&node).await {
+                return (node, (sent_at, ttl_s));
+            }
+            tokio::time::sleep((sent_at + self.interval() / HEDGE_PAUSE_FRACTION).saturating_sub(now())).await;
+        }
+    }
+
+    async fn send_hedge(&self, node: &Arc<NodeChannel>) -> Option<i64> {
+        if self.uses_etcd_api {
+            return send_etcd_renewal(node, self.id).await.ok();
+        }
+        let command = Command::LeaseRenew { ids: vec![self.id] }.to_bytes();
+        let reply = self.store.client().execute_once_at(node, command).await?;
+        renewed_ttl_s(decode_reply(&reply).ok()?).ok()
     }
 }
 
 async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> {
-    let reply = match store.execute(Command::LeaseRenew { ids: vec![id] }).await {
-        Err(error) if is_history_ended(&error) => return Err(KvError::LeaseNotFound.into()),
-        result => result?,
-    };
-    match reply.value {
+    match store.execute(Command::LeaseRenew { ids: vec![id] }).await {
+        Err(error) if is_history_ended(&error) => Err(KvError::LeaseNotFound.into()),
+        result => renewed_ttl_s(result?.value),
+    }
+}
+
+fn renewed_ttl_s(reply: Reply) -> Result<i64, ClientError> {
+    match reply {
         Reply::LeasesRenewed { ttls_s, .. } => ttls_s.first().copied().ok_or(MISMATCHED_REPLY),
         _ => Err(MISMATCHED_REPLY),
     }
@@ -153,12 +210,13 @@ async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> 
 
 async fn renew_through_etcd_api(client: &Client, id: LeaseId) -> Result<i64, ClientError> {
     let renew = |attempt: Attempt| async move {
-        let call = async {
-            let request = tokio_stream::once(LeaseKeepAliveRequest { id: id.0 });
-            let response = attempt.node.lease_client().await?.lease_keep_alive(request).await?.into_inner().message().await?;
-            response.ok_or_else(|| Status::unavailable("the server closed the stream"))
-        };
-        with_timeout(attempt.timeout(), call).await.map_err(AttemptFailure::Failed)
+        with_timeout(attempt.timeout(), send_etcd_renewal(&attempt.node, id)).await.map_err(AttemptFailure::Failed)
     };
-    Ok(client.inner.run_attempts(RetryPlan::idempotent_write(client.deadline()), renew).await?.ttl)
+    client.inner.run_attempts(RetryPlan::idempotent_write(client.deadline()), renew).await
+}
+
+async fn send_etcd_renewal(node: &NodeChannel, id: LeaseId) -> Result<i64, Status> {
+    let request = tokio_stream::once(LeaseKeepAliveRequest { id: id.0 });
+    let response = node.lease_client().await?.lease_keep_alive(request).await?.into_inner().message().await?;
+    Ok(response.ok_or_else(|| Status::unavailable("the server closed the stream"))?.ttl)
 }

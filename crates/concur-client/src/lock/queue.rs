@@ -51,7 +51,8 @@ impl Store {
     ///
     /// As for [`query`](Self::query).
     pub async fn lock_queue(&self, name: impl AsRef<[u8]>, limit: usize) -> Result<LockQueue, ClientError> {
-        let (name, mut window_keys) = (Bytes::copy_from_slice(name.as_ref()), limit.saturating_add(1).min(SCAN_ITEMS_MAX));
+        let name = Bytes::copy_from_slice(name.as_ref());
+        let mut window_keys = limit.saturating_add(1).min(SCAN_ITEMS_MAX);
         let mut queue = loop {
             match self.read_queue(&name, window_keys).await {
                 // Other keys under `name/` have filled the window.
@@ -67,7 +68,9 @@ impl Store {
         };
         queue.more |= queue.contenders.len() > limit;
         queue.contenders.truncate(limit);
-        let (leases, mut ttls) = (Vec::from_iter(queue.contenders.iter().map(|contender| contender.lease)), BTreeMap::new());
+
+        let leases = Vec::from_iter(queue.contenders.iter().map(|contender| contender.lease));
+        let mut ttls = BTreeMap::new();
         self.read_leases(&leases, false, |lease| ttls.extend(u64::try_from(lease.ttl_s).map(|ttl_s| (lease.id, ttl_s)))).await?;
         for contender in &mut queue.contenders {
             contender.ttl = ttls.get(&contender.lease).copied().map(Duration::from_secs);
@@ -89,7 +92,9 @@ impl Store {
         if leases.len() > SCAN_ITEMS_MAX {
             return refusal(&format!("has {} leases, and the limit is {SCAN_ITEMS_MAX}", leases.len()));
         }
-        let (mut names, mut readable_key) = (BTreeSet::new(), None);
+
+        let mut names = BTreeSet::new();
+        let mut readable_key = None;
         let collect_names = |mut lease: LeaseAnswer| {
             let claims = lease.keys.iter().filter_map(|key| parse_entry(key, lease.id)).filter(|claim| !claim.name().is_empty());
             names.extend(claims.map(|claim| Bytes::copy_from_slice(claim.name())));
@@ -104,8 +109,14 @@ impl Store {
 
     async fn read_queue(&self, name: &Bytes, window_keys: usize) -> Result<LockQueue, ClientError> {
         let [key, range_end] = [b"/", b"0"].map(|suffix| Bytes::from([&name[..], suffix].concat()));
-        let (limit, sort_order, sort_target) = (window_keys as i64, SortOrder::Ascend, SortTarget::Create);
-        let window = RangeQuery { key, range_end, limit, sort_order, sort_target, ..RangeQuery::default() };
+        let window = RangeQuery {
+            key,
+            range_end,
+            limit: window_keys as i64,
+            sort_order: SortOrder::Ascend,
+            sort_target: SortTarget::Create,
+            ..RangeQuery::default()
+        };
         let success = vec![Op::Range(RangeQuery { key: name.clone(), ..RangeQuery::default() }), Op::Range(window)];
         let value = self.run_txn(Txn { compare: vec![], success, failure: vec![] }).await?.value;
         let [OpReply::Range(name_key), OpReply::Range(RangeAnswer { kvs, more, .. })] = &value.replies[..] else {
@@ -116,7 +127,8 @@ impl Store {
 
     async fn read_leases(&self, leases: &[LeaseId], keys: bool, mut on_lease: impl FnMut(LeaseAnswer)) -> Result<(), ClientError> {
         for chunk in leases.chunks(CONCURRENT_READS_MAX) {
-            let (now_ms, mut reads) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64, JoinSet::new());
+            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            let mut reads = JoinSet::new();
             for &id in chunk {
                 let store = self.clone();
                 reads.spawn(async move { store.query(Level::Strong, Query::LeaseTimeToLive { id, keys, now_ms }).await });
@@ -133,7 +145,8 @@ impl Store {
 /// Interprets the key `NAME`, and the keys under `NAME/` in order of creation.
 fn contenders(name: &Bytes, name_key: Option<&KeyValue>, keys: &[KeyValue]) -> Vec<LockContender> {
     let revision_of = |key: &KeyValue| key.mod_revision.0.unsigned_abs();
-    let (mut exclusive_key, mut contenders) = (name_key.filter(|key| key.value != JOINT_VALUE), Vec::new());
+    let mut exclusive_key = name_key.filter(|key| key.value != JOINT_VALUE);
+    let mut contenders = Vec::new();
     for entry in keys {
         let Some(claim) = parse_entry(&entry.key, entry.lease).filter(|claim| claim.name() == name) else { continue };
         let token_revision = match claim.mode() {
@@ -152,7 +165,8 @@ fn contenders(name: &Bytes, name_key: Option<&KeyValue>, keys: &[KeyValue]) -> V
         });
     }
     if let Some(key) = exclusive_key {
-        let (mode, token_revision) = (LockMode::Exclusive, (key.lease != LeaseId::NONE).then(|| revision_of(key)));
+        let mode = LockMode::Exclusive;
+        let token_revision = (key.lease != LeaseId::NONE).then(|| revision_of(key));
         contenders.insert(0, LockContender { is_holder: true, mode, token_revision, lease: key.lease, ttl: None, value: Bytes::new() });
     }
     contenders

@@ -70,7 +70,8 @@ impl Group {
     /// [`ClientError::Refused`] in a namespace that is ordered per key, or as for [`Store::txn`]. Once the cluster has answered, this waits
     /// through outages.
     pub async fn join(&self, id: &str, data: impl AsRef<[u8]>, ttl: Duration) -> Result<Membership, ClientError> {
-        let (key, data) = (self.members.child(id), Bytes::copy_from_slice(data.as_ref()));
+        let key = self.members.child(id);
+        let data = Bytes::copy_from_slice(data.as_ref());
         require_total_order(&self.store, &key, "group").await?;
         loop {
             let lease = retry(|| self.store.lease(ttl)).await?;
@@ -120,7 +121,8 @@ impl Group {
         let txn = always(vec![Op::Txn(join), key.read()]);
         loop {
             let reply = retry(|| self.store.run_txn(txn.clone())).await?.value;
-            let (revision, [answer]) = (reply.revision, answers(reply)?);
+            let revision = reply.revision;
+            let [answer] = answers(reply)?;
             if answer.kvs.first().is_some_and(|entry| entry.lease == lease) {
                 return Ok(());
             }
@@ -130,7 +132,8 @@ impl Group {
 
     async fn read_view(&self) -> Result<(View, Revision), ClientError> {
         let reply = self.store.run_txn(always(vec![self.join_counter.read(), self.members.read()])).await?;
-        let (revision, [counter, members]) = (reply.value.revision, answers(reply.value)?);
+        let revision = reply.value.revision;
+        let [counter, members] = answers(reply.value)?;
         let join_count = counter_value(&counter);
         let number = join_count + join_count.saturating_sub(members.count);
         Ok((View { number, epoch: reply.stamp.epoch, members: self.members.values_by_id(&members.kvs) }, revision))

@@ -138,7 +138,8 @@ impl TokenTracker {
     pub(crate) fn merge(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
         let mut state = self.lock();
         state.encoded = None;
-        state.token.join(token)
+        state.token.join(token)?;
+        state.token.merge_response(token)
     }
 
     pub(crate) fn reset(&self) {

@@ -64,8 +64,9 @@ pub(crate) async fn forward_batches(mut watch: ResumingWatch, sender: BatchSende
     loop {
         match watch.next_or_progress().await {
             Ok(changes) => {
-                let (namespace, history, revision) = (watch.namespace.clone(), watch.history(), watch.delivered_revision());
-                if sender.send(Ok(Batch { namespace, history, changes, revision })).await.is_err() {
+                let batch =
+                    Batch { namespace: watch.namespace.clone(), history: watch.history(), changes, revision: watch.delivered_revision() };
+                if sender.send(Ok(batch)).await.is_err() {
                     return;
                 }
             }

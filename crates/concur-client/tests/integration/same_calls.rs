@@ -187,6 +187,27 @@ async fn watch_follows_a_listing_of_a_past_revision_from_another_kind_of_store()
 }
 
 #[tokio::test]
+async fn merged_writes_count_as_own_writes_in_both_kinds_of_store() {
+    let (cluster, _) = start_sole_member().await;
+    let member = &cluster.members()[0];
+    let open_client = || Store::open(member.client_options("default")).unwrap();
+    let writer = open_client();
+    writer.put("k", "v").await.unwrap();
+
+    let embedded = member.store("default").unwrap();
+    let client = open_client();
+    embedded.merge_token(&writer.token()).unwrap();
+    client.merge_token(&writer.token()).unwrap();
+    assert_eq!(client.token(), embedded.token());
+
+    // A sole member is never behind, so only the token shows what `read-your-writes` would wait for.
+    let mut only_reads = concur_client::ReadToken::default();
+    only_reads.join(&writer.token()).unwrap();
+    assert_ne!(client.token(), only_reads);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn cursor_is_refused_by_a_later_namespace_of_the_same_name() {
     let (cluster, admin) = start_sole_member().await;
     let member = &cluster.members()[0];

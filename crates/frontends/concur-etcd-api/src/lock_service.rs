@@ -8,7 +8,7 @@ use crate::waiting_client::{WaitingClient, spawn_cleanup};
 use crate::{Etcd, RequestContext, kv_error_status, per_key, rejection_status, unexpected_reply};
 use concur_base::{ErrorCause, Footprint};
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
-use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
+use concur_kv::{Answer, Command, Compare, KvError, LeaseAnswer, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
 use concur_kv_service::watch::WatchSpec;
 use concur_node::handle::Level;
 use concur_proto::cause::CauseMetadata;
@@ -68,6 +68,10 @@ service! {
 impl Etcd {
     async fn lock_open_session(&self, request: Request<pb::OpenSessionRequest>) -> CallResult<pb::Session> {
         let (caller, request) = Caller::split(self, request);
+        // A session without a lock-delay may be an ordinary lease. `Acquire` checks that one, because its lease has the same TTL.
+        if request.lock_delay_s > 0 {
+            self.check_lock_ttl(request.ttl_s.into())?;
+        }
         if i64::from(request.ttl_s) < self.limits.lease_ttl_min_s {
             let minimum = self.limits.lease_ttl_min_s;
             return Err(Status::invalid_argument(format!(
@@ -177,6 +181,10 @@ impl Etcd {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
+    fn check_lock_ttl(&self, ttl_s: u64) -> Result<(), Status> {
+        self.store.serving_state().check_lock_ttl(ttl_s).map_err(|error| Status::invalid_argument(format!("concur: {error}")))
+    }
+
     fn require_total_order(&self) -> Result<(), Status> {
         if self.is_per_key() { Err(per_key::refusal("shared locks, counted locks and elections")) } else { Ok(()) }
     }
@@ -270,6 +278,11 @@ impl Caller {
             self.etcd.require_total_order()?;
             Acquisition::new(claim.clone(), request.value)
         };
+        if self.etcd.store.serving_state().limits_lock_ttl() {
+            let lease = self.require_live_lease(claim.lease()).await?;
+            self.etcd.check_lock_ttl(lease.granted_ttl_s.unsigned_abs())?;
+        }
+
         let deadline = request.wait_ms.map(|wait_ms| Instant::now() + Duration::from_millis(wait_ms.into()));
         let mut guard = CancelGuard {
             caller: self.clone(),
@@ -380,12 +393,14 @@ impl Caller {
     }
 
     /// A lease that is past its deadline keeps its keys until its expiry is applied. Only a refusal needs a quorum.
-    async fn require_live_lease(&self, id: LeaseId) -> Result<(), Status> {
+    async fn require_live_lease(&self, id: LeaseId) -> Result<LeaseAnswer, Status> {
         let query = Query::LeaseTimeToLive { id, keys: false, now_ms: crate::lease::now_ms() };
         for level in [Level::Eventual, Level::Strong] {
             let answer = self.etcd.query(query.clone(), level, &self.context().await?).await?;
-            if matches!(answer, Answer::Lease(lease) if lease.ttl_s >= 0) {
-                return Ok(());
+            if let Answer::Lease(lease) = answer
+                && lease.ttl_s >= 0
+            {
+                return Ok(lease);
             }
         }
         Err(kv_error_status(KvError::LeaseNotFound))

@@ -333,6 +333,7 @@ impl NativeFrontend {
         if received_below > number {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
+        check_lock_ttl(metadata, group)?;
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) && !is_urgent(group, &request.command) {
             return Err(overdue_status(group));
@@ -492,6 +493,17 @@ impl NativeFrontend {
         let stamp = self.stamp(name, reply.stamp, served_level, &token).map(|stamp| pb::Stamp { has_local_reads, ..stamp });
         Ok(Some(ReadResult { result: pb::CallResult { payload: reply.body, stamp, namespace_id: Some(group.id.0), level }, large_range }))
     }
+}
+
+/// Refuses the lease of a lock whose TTL is too short for the namespace. Only the metadata tells that lease from any other.
+#[allow(clippy::result_large_err)]
+fn check_lock_ttl(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
+    let Some(store) = store_of(group).filter(|store| store.serving_state().limits_lock_ttl()) else { return Ok(()) };
+    let Some(header) = metadata.get(concur_proto::metadata::LOCK_TTL) else { return Ok(()) };
+
+    let ttl_s = header.to_str().ok().and_then(|text| text.parse().ok());
+    let ttl_s = ttl_s.ok_or_else(|| Status::invalid_argument("the TTL of a lock must be a number of seconds"))?;
+    store.serving_state().check_lock_ttl(ttl_s).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Proposes an authorised change, and returns its encoded [`Outcome`].

@@ -8,7 +8,7 @@
 pub(crate) mod hosting;
 pub(crate) mod leader;
 pub(crate) mod operation;
-mod tie_break;
+pub(crate) mod tie_break;
 
 use crate::agent::leader::LeaderView;
 use crate::agent::operation::{Operation, RunningGroup};

@@ -71,6 +71,7 @@ pub use access::operators::{
 pub use agent::hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use agent::leader::LeaderView;
 pub use agent::operation::{Operation, RunningGroup, TieReport};
+pub use agent::tie_break::takeover_time;
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
 pub use audit::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};

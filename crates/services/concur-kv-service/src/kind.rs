@@ -3,6 +3,7 @@
 use crate::auth_cache::TOKEN_TTL;
 use crate::handle::StoreHandle;
 use crate::loader::background_loader;
+use crate::lock_ttl::lock_ttl_min_s;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
 use crate::transactions::ResolverTask;
 use crate::watch::{WatchHub, WatchLimits};
@@ -92,6 +93,7 @@ impl Kind for StoreKind {
         serving_state.set_per_key(kv.config().ordering == concur_kv::Ordering::PerKey);
         serving_state.set_diverged(local.replica().is_diverged());
         serving_state.set_member_state(local.replica().member_state());
+        serving_state.set_lock_ttl_min_s(lock_ttl_min_s(local, context.config.election_timeout));
         // This must precede the first request, which would otherwise see auth as disabled and be admitted.
         serving_state.auth().update_from(kv.auth());
         // Streams that need a leader end after three election timeouts without one, as in etcd.
@@ -108,6 +110,7 @@ impl Kind for StoreKind {
             state_file,
             last_alive_ms,
             resolver: ResolverTask::new(context.config.election_timeout),
+            directory_election: context.config.election_timeout,
         };
         Some(Attachment { tasks: Box::new(StoreTasks::new(options, kv)), service: Box::new(store) })
     }

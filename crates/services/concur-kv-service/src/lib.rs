@@ -16,6 +16,7 @@ mod handle;
 mod kind;
 mod lease_expiry;
 mod loader;
+mod lock_ttl;
 mod per_key_maintenance;
 mod quota;
 mod restored_users;
@@ -31,6 +32,7 @@ pub mod watch;
 pub use auth_cache::{AuthCache, TOKEN_TTL};
 pub use handle::{StoreHandle, StoreRequestError, WatchRequests, full_read_footprint};
 pub use kind::{StoreOptions, store_kinds};
+pub use lock_ttl::LockTtlTooShort;
 pub use restored_users::{
     NewClusterUsers, PresentUsers, RestoredUsersError, RootState, RunningClusterUsers, USERS_END_KEY, UserPolicy, replace_root_reference,
 };

@@ -10,6 +10,7 @@ use concur_kv::cross_txn::{CrossReply, Turn};
 use tokio::sync::{oneshot, watch};
 
 use crate::auth_cache::AuthCache;
+use crate::lock_ttl::LockTtlTooShort;
 use crate::transactions::TransactionDuties;
 use crate::turn_waiters::TurnWaiters;
 use concur_node::handle::MemberState;
@@ -25,6 +26,7 @@ pub struct ServingState {
     member_id: AtomicU64,
     history: AtomicU64,
     feature_level: AtomicU32,
+    lock_ttl_min_s: AtomicU64,
     is_stopping: watch::Sender<bool>,
     is_removed: AtomicBool,
     is_diverged: AtomicBool,
@@ -116,6 +118,25 @@ impl ServingState {
 
     pub(crate) fn set_feature_level(&self, level: u32) {
         self.feature_level.store(level, Ordering::Relaxed);
+    }
+
+    /// Whether [`check_lock_ttl`](Self::check_lock_ttl) refuses any TTL.
+    pub fn limits_lock_ttl(&self) -> bool {
+        self.lock_ttl_min_s.load(Ordering::Relaxed) > 0
+    }
+
+    /// Checks that the holder of a lock with this TTL keeps it while one region takes over from the other.
+    ///
+    /// # Errors
+    ///
+    /// [`LockTtlTooShort`], only in a namespace that survives the loss of either of two regions.
+    pub fn check_lock_ttl(&self, ttl_s: u64) -> Result<(), LockTtlTooShort> {
+        let ttl_min_s = self.lock_ttl_min_s.load(Ordering::Relaxed);
+        if ttl_s < ttl_min_s { Err(LockTtlTooShort { ttl_s, ttl_min_s }) } else { Ok(()) }
+    }
+
+    pub(crate) fn set_lock_ttl_min_s(&self, ttl_min_s: u64) {
+        self.lock_ttl_min_s.store(ttl_min_s, Ordering::Relaxed);
     }
 
     /// Returns the channel of a turn's reply, which is closed if too many wait. Call it within a read, so that no change is missed.

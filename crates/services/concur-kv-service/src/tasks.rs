@@ -8,6 +8,7 @@
 
 use crate::handle::{WatchRequests, needs_space};
 use crate::lease_expiry::{EXPIRY_TAG, ExpiryPacer, ExpiryReporter, LEASES_PER_COMMAND_MAX};
+use crate::lock_ttl::lock_ttl_min_s;
 use crate::per_key_maintenance::PerKeyMaintenance;
 use crate::quota::{QUOTA_RETRY_MS, QuotaProposer, UNLIMITED_BYTES};
 use crate::root_inheritance::root_hash;
@@ -47,6 +48,8 @@ pub(crate) struct StoreTasksOptions {
     /// When this node or its data was last known to be live. Leases cannot have been renewed since.
     pub(crate) last_alive_ms: u64,
     pub(crate) resolver: ResolverTask,
+    /// The election timeout of the directory, which a namespace's own may be below.
+    pub(crate) directory_election: Duration,
 }
 
 /// The background tasks of a store.
@@ -207,6 +210,7 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.set_identity(local.identity());
         serving_state.set_history(local.replica().settings().configuration.history.0);
         serving_state.set_feature_level(local.replica().settings().configuration.level);
+        serving_state.set_lock_ttl_min_s(lock_ttl_min_s(local, self.options.directory_election));
         serving_state.turn_waiters().wake(local.replica().machine());
         serving_state.set_erasure_status(local.replica().machine().erasure_queue().status());
         serving_state.set_removed(local.is_removed());

@@ -45,6 +45,10 @@ class TemporaryCluster(LocalCluster):
     def __init__(self, config: str | os.PathLike[str] | None = None, *, timeout: Duration = 60) -> None:
         text = _ONE_NODE if config is None else Path(config).read_text(encoding="utf-8")
         super().__init__(text, timeout=timeout)
+        # The default has no namespaces to create, and applying it would only warn of its single voter.
+        if config is None:
+            return
+
         try:
             running = (self._directory / "system.toml").read_text(encoding="utf-8")
             RemoteCluster(self.endpoints, timeout=timeout).apply(running, (), timeout, None)

@@ -7,6 +7,7 @@ use crate::agent::LocalNode;
 use crate::agent::operation::{Operation, RunningGroup};
 use crate::{Command, Directory, Namespace, TieBreak};
 use concur_base::GroupId;
+use std::time::Duration;
 
 /// The election timeouts without a leader after which the region that `lead` names asks, or else the first by name.
 const PREFERRED_WAIT_ELECTIONS: u32 = 3;
@@ -16,6 +17,15 @@ const HEARD_WAIT_ELECTIONS: u32 = 3;
 /// A pair whose earlier stalls add up to this asks at the start of the next. The regions measure different stalls, so the margin is wide.
 const PREFERRED_STALL_ELECTIONS: u32 = 3;
 const OTHER_STALL_ELECTIONS: u32 = 9;
+
+/// How long a namespace may have no leader after a region has fallen silent, given its own election timeout and the directory's.
+///
+/// The directory may have lost its leader too. It elects another within two of its timeouts, while the surviving pair waits. After the
+/// grant, the pair holds one election.
+pub fn takeover_time(election: Duration, directory_election: Duration) -> Duration {
+    let granted_after = (election * OTHER_WAIT_ELECTIONS).max(directory_election * 2);
+    granted_after + election
+}
 
 impl Directory {
     /// One command with the requests that are due on a node, if there are any.

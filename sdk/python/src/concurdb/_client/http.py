@@ -308,11 +308,11 @@ class ConnectionPool:
             connection.response.body.clear()
             self._idle[connection.address, connection.namespace].append(connection)
 
-    def close_idle(self, address: Address) -> None:
-        """Behind a load balancer, only a new connection can reach another node."""
+    def close_idle(self, address: Address | None = None) -> None:
+        """Closes the idle connections to one address, or to all. Behind a load balancer, only a new connection can reach another node."""
         for (other, _), idle in self._idle.copy().items():
             with contextlib.suppress(IndexError):
-                while other == address:
+                while address in (None, other):
                     idle.pop().close()
 
     def close(self) -> None:

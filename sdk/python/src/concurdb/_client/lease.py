@@ -1,6 +1,11 @@
-"""`Lease` renews a lease, and counts its time to live from the moment at which the last successful renewal was sent."""
+"""`Lease` renews a lease, and counts its time to live from the moment at which the last successful renewal was sent.
+
+A late renewal is *hedged*: it also goes to every voter, and the first reply counts. Trying them in turn would take too long while one region
+takes over from another, because half of them are silent, and the others answer only once they have a leader.
+"""
 
 import contextlib
+import json
 import logging
 import math
 import os
@@ -10,12 +15,16 @@ from .._error import ConcurError
 from .errors import Closed, NamespaceReplaced, NotFound, Unavailable
 from .messages import Duration, to_seconds
 from .read_tokens import read_history
-from .router import REQUIRE_LEADER, Effect, Request, Router
+from .router import REQUIRE_LEADER, Effect, Node, Reply, Request, Router
 from .runtime import Signal, SpawnError, is_exiting, now
+from .status import Failure
 
 RETRY_DELAY_SECONDS = 0.2
 # How long a clean-up tries to revoke a lease that will expire anyway.
 CLEANUP_SECONDS = 3.0
+# A renewal is late after this share of the time to live, and its hedges at one node are at least that share apart.
+_LATE_SHARE, _HEDGE_PAUSE_SHARE = 1 / 9, 1 / 30
+_RENEWAL_PATH = "concur/locks/session/keepalive"
 
 _EXPIRY_WARNING = "lease %x was not revoked, and will expire: %s"
 _log = logging.getLogger("concurdb")
@@ -34,6 +43,8 @@ class Lease:
         # A lock's waiter relies on nothing yet, so it keeps its lease and its place through an outage.
         self._is_waiter = False
         self._history: int | None = None
+        # Exists from the first attempt of a background renewal, and is set once any request has renewed the lease.
+        self._renewed: Signal | None = None
 
     @classmethod
     async def _grant(cls, router: Router, ttl: Duration, lock_delay: Duration = 0, *, keep_alive: bool = True, is_waiter: bool = False) -> Self:
@@ -70,17 +81,13 @@ class Lease:
     async def renew(self) -> bool:
         """Renews the lease once, and returns whether it is held."""
         if not self._is_lost():
-            request = Request("concur/locks/session/keepalive", {"lease": self.id}, headers=REQUIRE_LEADER)
+            request = Request(_RENEWAL_PATH, {"lease": self.id}, headers=REQUIRE_LEADER)
             try:
                 reply = await self._router.call(request, now() + min(self._ttl * 2 / 3, self._router.context.timeout))
             except (NotFound, NamespaceReplaced):
                 self._ended.set()
             else:
-                if not self._is_lost():
-                    self._renewed_at = max(self._renewed_at, reply.sent_at)
-                    # This follows the renewal and may fail, because an overloaded member serves only renewals first.
-                    with contextlib.suppress(ConcurError):
-                        await self._check_history(now() + min(self._ttl / 6, self._router.context.timeout))
+                await self._record_renewal(reply)
         return self.held
 
     async def revoke(self) -> None:
@@ -100,6 +107,15 @@ class Lease:
         if not self._ended.is_set and (has_expired or self._router.is_replaced):
             self._ended.set()
         return self._ended.is_set
+
+    async def _record_renewal(self, reply: Reply) -> None:
+        if renewed := self._renewed:
+            renewed.set()
+        if not self._is_lost():
+            self._renewed_at = max(self._renewed_at, reply.sent_at)
+            # This follows the renewal and may fail, because an overloaded member serves only renewals first.
+            with contextlib.suppress(ConcurError):
+                await self._check_history(now() + min(self._ttl / 6, self._router.context.timeout))
 
     async def _check_history(self, deadline: float | None = None) -> None:
         """An offline restore may keep the namespace's id and this lease, so that renewals still succeed."""
@@ -156,6 +172,7 @@ class Lease:
         delay = 0.0
         while not self._is_lost() and not await self._ended.wait(max(self._renewed_at + self._ttl / 3 - now(), delay)):
             try:
+                self._start_hedging()
                 await self.renew()
                 delay = 0.0
             except Closed:
@@ -164,6 +181,42 @@ class Lease:
                 _log.warning("lease %x was not renewed: %s", self.id, error)
                 delay = RETRY_DELAY_SECONDS if isinstance(error, Unavailable) else self._ttl / 9
         self._retire()
+
+    def _start_hedging(self) -> None:
+        """The hedges continue through the retries of one renewal."""
+        runtime = self._router.context.runtime
+        if len(self._router.nodes) > 1 and (self._renewed is None or self._renewed.is_set):
+            self._renewed = Signal(runtime)
+            with contextlib.suppress(SpawnError):
+                runtime.spawn(self._hedge(self._renewed))
+
+    async def _hedge(self, renewed: Signal) -> None:
+        late_at = now() + self._ttl * _LATE_SHARE
+        while (seconds := late_at - now()) > 0 and self._needs_hedges(renewed):
+            await renewed.wait(min(seconds, 1))
+
+        for node in self._router.nodes:
+            if node.is_voter and self._needs_hedges(renewed):
+                with contextlib.suppress(SpawnError):
+                    self._router.context.runtime.spawn(self._renew_at(node, renewed))
+
+    async def _renew_at(self, node: Node, renewed: Signal) -> None:
+        """A member without a leader holds the request until it has one. Only the renewal itself reports errors."""
+        request, timeout = Request(_RENEWAL_PATH, {"lease": self.id}), self._router.context.timeout
+        body = json.dumps(request.message).encode()
+        while self._needs_hedges(renewed) and node in self._router.nodes:
+            next_attempt_at = now() + min(self._ttl * _HEDGE_PAUSE_SHARE, timeout)
+            try:
+                reply = await self._router.attempt(node, request, body, timeout, now() + timeout)
+            except Failure:
+                await renewed.wait(max(next_attempt_at - now(), 0))
+            else:
+                self._router.record_success(node)
+                if not renewed.is_set:
+                    await self._record_renewal(reply)
+
+    def _needs_hedges(self, renewed: Signal) -> bool:
+        return not (renewed.is_set or self._is_lost() or self._router.context.is_closing)
 
     def _retire(self) -> None:
         """A revocation may fail or be interrupted, so closing the client repeats it until the lease has expired."""

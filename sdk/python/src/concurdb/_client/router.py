@@ -180,6 +180,8 @@ class Router:
                         break
                 if isinstance(failure.__cause__, TransportTimeout):
                     attempt_seconds *= 2
+                    # A NAT that has forgotten this connection has probably forgotten the others too.
+                    context.pool.get().close_idle()
                 if failure.is_transient and not failure.pushback_seconds:
                     await self._recover(failure, is_repeated, deadline)
                 if is_repeated or failure.pushback_seconds:
@@ -280,6 +282,11 @@ class Router:
         if is_silent:
             self.context.silent_at[node.address] = now()
         self.context.pool.get().close_idle(node.address)
+
+    def record_success(self, node: Node) -> None:
+        """Lets later calls choose a node that has served a request outside `call`, although it has failed recently."""
+        node.failed_at = -math.inf
+        self.context.silent_at.pop(node.address, None)
 
     def _choose_node(self, is_local: bool) -> Node:
         forgiven_at = now() - _PENALTY_SECONDS
