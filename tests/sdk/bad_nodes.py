@@ -35,10 +35,10 @@ def check_bad_nodes(fixture: Fixture, is_timed: bool) -> None:
         followers = [node for node in cluster.nodes if node != leader]
         drivers = fixture.connect_all("default", *followers, leader)
         for driver in drivers:
-            read_repeatedly(driver, "before")
             if is_timed:
                 driver.call("watch", prefix=fault, revision=0)
                 driver.call("lock", name=f"locks/{fault}/{driver.language}", ttl_s=LOCK_TTL_SECONDS)
+            read_repeatedly(driver, "before")
 
         inject(followers[0])
         injected_at = time.monotonic()

@@ -363,5 +363,10 @@ SCENARIOS = [
     rolling_restarts_fail_no_call_under_epaxos,
 ]
 # These take minutes or assert times, so each runs alone, and `--quick` omits them.
-TIMED_SCENARIOS = [applications_come_back_by_themselves, applications_follow_the_restore_of_a_cluster, clients_leave_bad_nodes_in_time, locks_survive_a_takeover]
+TIMED_SCENARIOS = [
+    applications_come_back_by_themselves,
+    applications_follow_the_restore_of_a_cluster,
+    clients_leave_bad_nodes_in_time,
+    locks_survive_a_takeover,
+]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go", causes_reach_go_and_json_streams: "go"}

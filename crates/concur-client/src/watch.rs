@@ -333,5 +333,5 @@ fn end_cause(reply: &pb::WatchReply) -> Cause {
 fn change_from_event(namespace: &Arc<str>, event: pb::WatchEvent) -> Change {
     let is_deleted = event.kind == pb::watch_event::Kind::Delete as i32;
     let value = if is_deleted { None } else { Some(event.value) };
-    change(namespace, Revision(event.revision.cast_signed()), event.key, value, event.previous)
+    change(namespace, Revision(event.revision.cast_signed()), event.key, value, event.previous, event.is_previous_compacted)
 }

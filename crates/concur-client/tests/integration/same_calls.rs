@@ -208,6 +208,29 @@ async fn merged_writes_count_as_own_writes_in_both_kinds_of_store() {
 }
 
 #[tokio::test]
+async fn change_tells_a_compacted_previous_value_from_a_missing_one() {
+    let (cluster, _) = start_sole_member().await;
+    let member = &cluster.members()[0];
+    let embedded = member.store("default").unwrap();
+    let client = Store::open(member.client_options("default")).unwrap();
+    client.put("a", "old").await.unwrap();
+    let revision = client.txn(Txn::default().then([Put::new("a", "new"), Put::new("b", "new")])).await.unwrap().revision;
+    client.execute(concur_client::kv::Command::Compact { revision }).await.unwrap();
+
+    let plain_watch = Watch::prefix("").starting_at(revision);
+    for (watch, is_reported) in [(plain_watch.clone().with_previous(), true), (plain_watch, false)] {
+        for watcher in [embedded.watch(watch.clone()).await, client.watch(watch).await] {
+            let mut changes = watcher.unwrap();
+            let replaced = changes.next().await.unwrap().unwrap();
+            let created = changes.next().await.unwrap().unwrap();
+            assert_eq!(replaced.is_previous_compacted, is_reported);
+            assert!(!created.is_previous_compacted);
+        }
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn cursor_is_refused_by_a_later_namespace_of_the_same_name() {
     let (cluster, admin) = start_sole_member().await;
     let member = &cluster.members()[0];

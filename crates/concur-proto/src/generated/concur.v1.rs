@@ -311,6 +311,9 @@ pub struct WatchEvent {
     pub revision: u64,
     #[prost(bytes = "bytes", tag = "5")]
     pub previous: ::prost::bytes::Bytes,
+    /// Whether `previous` was requested and existed, but has been compacted.
+    #[prost(bool, tag = "6")]
+    pub is_previous_compacted: bool,
 }
 /// Nested message and enum types in `WatchEvent`.
 pub mod watch_event {

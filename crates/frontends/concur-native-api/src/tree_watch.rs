@@ -182,7 +182,7 @@ impl EventFilter {
                 descendants_of_root.any(|node| *was_hidden.entry((node.len(), node)).or_insert_with(|| tree.is_hidden(node)));
             if !is_concealed && tree.permits(acl, Permissions::READ, &self.identities) {
                 let (key, value) = (Bytes::copy_from_slice(path.as_bytes()), Bytes::from_static(value));
-                events.push(pb::WatchEvent { kind: kind as i32, key, value, revision: entry.zxid.0, previous: Bytes::new() });
+                events.push(pb::WatchEvent { kind: kind as i32, key, value, revision: entry.zxid.0, ..Default::default() });
             }
         }
         events.reverse();

@@ -263,6 +263,6 @@ async fn forward_events(id: u64, group: GroupId, mut subscription: Subscription,
 
 fn event_to_proto(change: KeyChange) -> pb::WatchEvent {
     let kind = if change.value.is_some() { pb::watch_event::Kind::Put } else { pb::watch_event::Kind::Delete };
-    let KeyChange { key, value, revision, previous } = change;
-    pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous }
+    let KeyChange { key, value, revision, previous, is_previous_compacted } = change;
+    pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous, is_previous_compacted }
 }

@@ -55,7 +55,7 @@ impl Watch {
         Self { revision, cursor: None, ..self }
     }
 
-    /// Includes the previous value in each change, unless that value has been compacted.
+    /// Includes the previous value in each change, unless that value [has been compacted](crate::Change::is_previous_compacted).
     pub fn with_previous(self) -> Self {
         Self { previous: true, ..self }
     }

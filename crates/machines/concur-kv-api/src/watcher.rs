@@ -24,9 +24,11 @@ pub struct Change {
     pub key: Bytes,
     /// Its new value; `None` if it was deleted.
     pub value: Option<Bytes>,
-    /// The previous value, if the watch has [asked for it](crate::Watch::with_previous) and there was one. Otherwise it is empty, as it
-    /// is if the history was compacted at this change's revision.
+    /// The previous value, if the watch has [asked for it](crate::Watch::with_previous) and there was one. Otherwise it is empty.
     pub previous: Bytes,
+    /// Whether [`previous`](Self::previous) is empty only because the history was compacted at this change's revision. Members of release
+    /// 0.1.2 do not report that.
+    pub is_previous_compacted: bool,
     /// The revision of the change. The changes of one transaction in one store share it.
     pub revision: Revision,
     /// The store, or the shard of a keyspace, to which the revision belongs.
@@ -174,8 +176,15 @@ pub async fn next_batch_or_progress(watcher: &mut Watcher) -> Option<Result<Vec<
 }
 
 /// Builds a change. `previous` is empty unless the watch has asked for it.
-pub fn change(namespace: &Arc<str>, revision: Revision, key: Bytes, value: Option<Bytes>, previous: Bytes) -> Change {
-    Change { key, value, previous, revision, namespace: namespace.clone() }
+pub fn change(
+    namespace: &Arc<str>,
+    revision: Revision,
+    key: Bytes,
+    value: Option<Bytes>,
+    previous: Bytes,
+    is_previous_compacted: bool,
+) -> Change {
+    Change { key, value, previous, is_previous_compacted, revision, namespace: namespace.clone() }
 }
 
 #[cfg(test)]
@@ -196,7 +205,7 @@ mod tests {
 
     fn batch(changes: &[(i64, &'static str)], revision: i64) -> Result<Batch, ClientError> {
         let namespace = Arc::from("orders");
-        let changes = changes.iter().map(|&(revision, key)| change(&namespace, Revision(revision), key.into(), None, Bytes::new()));
+        let changes = changes.iter().map(|&(revision, key)| change(&namespace, Revision(revision), key.into(), None, Bytes::new(), false));
         Ok(Batch { changes: changes.collect(), namespace, history: None, revision: Revision(revision) })
     }
 

@@ -257,6 +257,12 @@ def test_stream_tells_idleness_from_an_outage(store, node, connect, kind):
     wait_for("idleness", lambda: read() is TimeoutError and stream.is_connected)
 
 
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_default_temporary_cluster_starts_without_a_warning():
+    with concurdb.testing.TemporaryCluster(timeout=TIMEOUT_SECONDS) as servers, servers.connect(timeout=TIMEOUT_SECONDS) as cluster:
+        cluster.namespace().put("k", "")
+
+
 @pytest.mark.slow
 def test_temporary_cluster_is_cleared_between_tests():
     with concurdb.testing.TemporaryCluster(timeout=TIMEOUT_SECONDS) as servers, servers.connect(timeout=TIMEOUT_SECONDS) as cluster:

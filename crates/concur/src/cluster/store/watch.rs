@@ -61,8 +61,9 @@ async fn read_history(store: &Store, cursor: Option<&WatchCursor>) -> Result<Opt
 }
 
 fn to_batch(namespace: &Arc<str>, history: Option<Epoch>, update: WatchUpdate) -> Result<Batch, ClientError> {
-    let to_change =
-        |KeyChange { key, value, revision, previous }| change(namespace, Revision(revision.cast_signed()), key, value, previous);
+    let to_change = |KeyChange { key, value, revision, previous, is_previous_compacted }| {
+        change(namespace, Revision(revision.cast_signed()), key, value, previous, is_previous_compacted)
+    };
     match update {
         WatchUpdate::Changes(changes, revision) => Ok(Batch {
             namespace: namespace.clone(),

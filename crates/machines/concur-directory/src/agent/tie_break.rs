@@ -18,15 +18,6 @@ const HEARD_WAIT_ELECTIONS: u32 = 3;
 const PREFERRED_STALL_ELECTIONS: u32 = 3;
 const OTHER_STALL_ELECTIONS: u32 = 9;
 
-/// How long a namespace may have no leader after a region has fallen silent, given its own election timeout and the directory's.
-///
-/// The directory may have lost its leader too. It elects another within two of its timeouts, while the surviving pair waits. After the
-/// grant, the pair holds one election.
-pub fn takeover_time(election: Duration, directory_election: Duration) -> Duration {
-    let granted_after = (election * OTHER_WAIT_ELECTIONS).max(directory_election * 2);
-    granted_after + election
-}
-
 impl Directory {
     /// One command with the requests that are due on a node, if there are any.
     pub(super) fn tie_break_operation(&self, node: &LocalNode) -> Option<Operation> {
@@ -74,4 +65,13 @@ impl Directory {
             |entry: &String| requests.iter().position(|request| request.pair.iter().any(|voter| names_node(entry, &voter.name)));
         namespace.spec.settings.lead.iter().flatten().find_map(named_pair).unwrap_or(0)
     }
+}
+
+/// How long a namespace may have no leader after a region has fallen silent, given its own election timeout and the directory's.
+///
+/// The directory may have lost its leader too. It elects another within two of its timeouts, while the surviving pair waits. After the
+/// grant, the pair holds one election.
+pub fn takeover_time(election: Duration, directory_election: Duration) -> Duration {
+    let granted_after = (election * OTHER_WAIT_ELECTIONS).max(directory_election * 2);
+    granted_after + election
 }

@@ -29,6 +29,11 @@ impl Change {
         self.record.is_delete()
     }
 
+    /// Whether the key did not exist before.
+    pub(super) fn is_create(&self) -> bool {
+        self.record.is_create()
+    }
+
     /// The revision of the change.
     pub fn revision(&self) -> Revision {
         self.record.revision()

@@ -24,6 +24,8 @@ pub struct KeyChange {
     pub revision: u64,
     /// The previous value, if it was requested and existed; otherwise empty.
     pub previous: Bytes,
+    /// Whether the previous value was requested and existed, but has been compacted.
+    pub is_previous_compacted: bool,
 }
 
 /// One response of a watch.
@@ -45,6 +47,7 @@ pub enum WatchUpdate {
 #[derive(Debug)]
 pub struct Subscription {
     start_revision: i64,
+    wants_previous: bool,
     /// The revision up to which all changes were returned; `None` until the watch is created.
     sent_revision: Option<u64>,
     receiver: ResponseReceiver,
@@ -56,10 +59,11 @@ impl Subscription {
         let stream = StreamId::next();
         let (sender, receiver) = queue(store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
         let start_revision = spec.start_revision;
+        let wants_previous = spec.prev_kv;
         for action in [WatchAction::Open { sender, needs_leader }, WatchAction::Create(spec)] {
             store.send_watch_request(WatchRequest { stream, action }).await?;
         }
-        Ok(Self { start_revision, sent_revision: None, receiver })
+        Ok(Self { start_revision, wants_previous, sent_revision: None, receiver })
     }
 
     /// The next response; `None` after the end. The first confirms that the watch was created.
@@ -84,7 +88,7 @@ impl Stream for Subscription {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WatchUpdate>> {
         let update = ready!(Pin::new(&mut self.receiver).poll_next(context)).map(|result| match result {
-            Ok(response) => to_update(self.start_revision, &response),
+            Ok(response) => to_update(self.start_revision, self.wants_previous, &response),
             Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
         });
         if let Some(WatchUpdate::Changes(_, revision)) = update {
@@ -94,7 +98,7 @@ impl Stream for Subscription {
     }
 }
 
-fn to_update(start_revision: i64, response: &Response) -> WatchUpdate {
+fn to_update(start_revision: i64, wants_previous: bool, response: &Response) -> WatchUpdate {
     let current_revision = response.revision.0;
     let (changes, sent_through) = match &response.kind {
         ResponseKind::CreateFailed(CreateError::PermissionDenied(error)) => return WatchUpdate::Denied(*error),
@@ -106,16 +110,17 @@ fn to_update(start_revision: i64, response: &Response) -> WatchUpdate {
         ResponseKind::Created => (&[][..], if start_revision > 0 { current_revision.min(start_revision - 1) } else { current_revision }),
         ResponseKind::Changes { changes, .. } => (&changes[..], changes.last().map_or(current_revision, |last| last.revision().0)),
     };
-    WatchUpdate::Changes(changes.iter().map(|change| to_key_change(change)).collect(), revision_to_u64(sent_through))
+    WatchUpdate::Changes(changes.iter().map(|change| to_key_change(change, wants_previous)).collect(), revision_to_u64(sent_through))
 }
 
-fn to_key_change(change: &Change) -> KeyChange {
+fn to_key_change(change: &Change, wants_previous: bool) -> KeyChange {
     let kv = change.key_value();
     KeyChange {
         key: kv.key,
         value: (!change.is_delete()).then_some(kv.value),
         revision: revision_to_u64(kv.mod_revision.0),
         previous: change.previous().map(|kv| kv.value.clone()).unwrap_or_default(),
+        is_previous_compacted: wants_previous && change.previous().is_none() && !change.is_create(),
     }
 }
 
