@@ -242,6 +242,7 @@ impl<'a> Search<'a> {
             concur_tls::await_first_lookup(&endpoint).await;
             let started_at = tokio::time::Instant::now();
             let probe = async {
+                let was_open = open_channel.is_some();
                 let channel = match open_channel {
                     Some(channel) => channel,
                     None => check.connect(&endpoint, check.distance.timeout(&options)).await?,
@@ -250,7 +251,14 @@ impl<'a> Search<'a> {
 
                 // The connection has shown the distance.
                 let time_left = check.distance.timeout(&options).saturating_sub(started_at.elapsed());
-                timeout(time_left, examine(&scope, channel, &endpoint, has_choice)).await.map_err(|_| timeout_failure())?
+                let examination = async {
+                    match examine(&scope, channel.clone(), &endpoint, has_choice).await {
+                        // Only the connection may have failed, as after a NAT has forgotten it. The channel now opens another.
+                        Err(_) if was_open => examine(&scope, channel, &endpoint, has_choice).await,
+                        finding => finding,
+                    }
+                };
+                timeout(time_left, examination).await.map_err(|_| timeout_failure())?
             };
             let finding = probe.await;
             (endpoint, finding)
