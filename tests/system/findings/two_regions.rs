@@ -16,7 +16,7 @@ fn lost_region_needs_no_operator() {
 
     let verdict = wait_for_verdict(&cluster, TOKYO, "it serves from tokyo, and stores new writes only there");
     assert!(verdict.contains("DEGRADED: 2 of 5 nodes are down, but every namespace has a quorum."), "{verdict}");
-    assert!(verdict.contains("Nothing needs to be done"), "{verdict}");
+    assert!(verdict.contains("it catches up by itself. Until then, one more failure could stop"), "{verdict}");
     assert!(!verdict.contains("recover") && !verdict.contains("rebuil"), "{verdict}");
     cluster.cli_at(&TOKYO).retry("put during loss --namespace orders");
     cluster.cli_at(&TOKYO).retry_until("namespace recover orders --yes", |output| text(&output.stderr).contains("needs no recovery"));

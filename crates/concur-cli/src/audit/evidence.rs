@@ -17,6 +17,30 @@ pub(crate) struct Finding {
     pub(crate) text: String,
 }
 
+/// Whether a namespace meets its rule. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Compliance {
+    /// A node, a lost disk or a backup outside its present rule may have its data.
+    Outside,
+    /// A copy or a backup was once placed against the rule of its time.
+    BrokenEarlier,
+    /// A backup is in an undeclared region.
+    Unknown,
+    Met,
+    NoRule,
+}
+
+impl Compliance {
+    pub(crate) fn of(history: &History, namespace: &NamespaceHistory) -> Self {
+        let implied = history.findings(namespace).into_iter().filter_map(|finding| match finding {
+            AuditFinding::CopyOutside(_) | AuditFinding::LostDisk(_) | AuditFinding::BackupsOutside(..) => Some(Self::Outside),
+            AuditFinding::UndeclaredBackups(_) => Some(Self::Unknown),
+            other => other.is_violation().then_some(Self::BrokenEarlier),
+        });
+        implied.min().unwrap_or(if *namespace.rule() == RegionRule::Anywhere { Self::NoRule } else { Self::Met })
+    }
+}
+
 /// The namespaces of a history by name, the oldest of one name first.
 pub(crate) fn sorted_namespaces(history: &History) -> Vec<(u64, &NamespaceHistory)> {
     let mut namespaces: Vec<_> = history.namespaces.iter().map(|(&id, namespace)| (id, namespace)).collect();

@@ -1,10 +1,12 @@
 //! The page that `concur audit report` writes, for readers who are not engineers.
 
-use super::evidence::{backups_text, date, findings, holder_text, join, rule_text, unreached_backups};
+use super::evidence::{Compliance, backups_text, date, findings, holder_text, join, rule_text, unreached_backups};
 use concur_base::helpers::pluralise;
 use concur_charts::{Page, Presence, Residency, ResidencySite};
 use concur_client::directory::RegionRule;
-use concur_directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, VerifiedLog};
+use concur_directory::{
+    AuditFinding, CopyState, ErasureReceipt, FailureDomains, History, HoldingPeriod, NamespaceHistory, Origin, VerifiedLog,
+};
 use std::collections::BTreeMap;
 
 /// The maximum number of maps, each of which adds about 40 kB.
@@ -19,13 +21,21 @@ const LIMITS: &str = "The regions are those that the operators declared, and the
 pub(crate) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -> Page {
     let history = &log.history;
     let has_violation = |namespace: &NamespaceHistory| findings(history, namespace).iter().any(|finding| finding.is_violation);
+    let is_outside = |namespace: &NamespaceHistory| Compliance::of(history, namespace) == Compliance::Outside;
     let has_rule = |namespace: &NamespaceHistory| namespace.rules.iter().any(|(_, rule)| *rule != RegionRule::Anywhere);
     let mut namespaces: Vec<&NamespaceHistory> = namespaces.iter().map(|(_, namespace)| *namespace).collect();
-    namespaces.sort_by_cached_key(|namespace| (!has_violation(namespace), !has_rule(namespace), namespace.removed_ms.is_some()));
+    namespaces.sort_by_cached_key(|namespace| {
+        (!has_violation(namespace), !is_outside(namespace), !has_rule(namespace), namespace.removed_ms.is_some())
+    });
     let violators: Vec<&String> = namespaces.iter().filter(|namespace| has_violation(namespace)).map(|namespace| &namespace.name).collect();
     let restricted_count = namespaces.iter().filter(|namespace| has_rule(namespace)).count();
+    let outside_count = namespaces.iter().filter(|namespace| is_outside(namespace)).count();
     let verdict = match (violators.len(), restricted_count) {
         (0, 0) => "No namespace has a rule about where it may be stored.".into(),
+        (0, _) if outside_count > 0 => format!(
+            "No copy was placed against its rule, but lost disks or backups of {} may remain outside the present rule.",
+            pluralise(outside_count, "namespace")
+        ),
         (0, _) => "No copy was placed against its rule, and no node has data where a rule forbids it.".into(),
         (1..=3, _) => format!("Data is or was stored against its rule: {}.", join(violators)),
         (violator_count, _) => format!("The data of {violator_count} namespaces is or was stored against their rules."),
@@ -43,11 +53,15 @@ pub(crate) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -
     }
     let anchor =
         log.anchor.map_or("not compared with a hash that was kept earlier".into(), |number| format!("a kept hash matches entry {number}"));
+    // The log has no operator's statement of a zone's region.
+    let domains = FailureDomains::default();
+    let section =
+        |(index, namespace): (usize, &&NamespaceHistory)| residency(history, namespace, (index < MAPS_MAX).then_some(&domains)).into();
     Page {
         title: "Data residency report".into(),
         verdict,
         summary: vec![scope, INTRODUCTION.into()],
-        sections: namespaces.iter().enumerate().map(|(index, namespace)| residency(history, namespace, index < MAPS_MAX).into()).collect(),
+        sections: namespaces.iter().enumerate().map(section).collect(),
         made: vec![
             ("Evidence".into(), format!("an audit log of {} entries with an intact hash chain; {anchor}", log.chain.count())),
             ("Last hash".into(), format!("`{}`", log.chain.last_hash())),
@@ -57,8 +71,8 @@ pub(crate) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -
     }
 }
 
-/// The picture of one namespace.
-pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map: bool) -> Residency {
+/// The picture of one namespace. It has a map if it gets the `domains` that locate its regions and zones.
+pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, domains: Option<&FailureDomains>) -> Residency {
     let mut presences = BTreeMap::<&str, Presence>::new();
     for period in &namespace.stays {
         let presence = match period.state {
@@ -69,12 +83,17 @@ pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map
         };
         presences.entry(&period.region).and_modify(|known| *known = presence.max(*known)).or_insert(presence);
     }
+    for finding in history.findings(namespace) {
+        if let AuditFinding::BackupsOutside(_, region) = finding {
+            presences.insert(region, Presence::Outside);
+        }
+    }
     let site = |(name, presence): (&str, Presence)| {
-        let position = concur_regions::find(name).map(|region| (region.latitude, region.longitude));
+        let position = domains.and_then(|domains| domains.cloud_region(name)).map(|region| (region.latitude, region.longitude));
         ResidencySite::new(if name.is_empty() { "no region" } else { name }, position, presence)
     };
     let mut picture = Residency::new(&namespace.name, summary(namespace));
-    picture.sites = presences.into_iter().filter(|_| has_map).map(site).collect();
+    picture.sites = presences.into_iter().filter(|_| domains.is_some()).map(site).collect();
     let label = |is_violation| if is_violation { "Violation" } else { "Note" }.to_owned();
     picture.facts =
         findings(history, namespace).into_iter().map(|finding| (label(finding.is_violation), sentence(&finding.text))).collect();

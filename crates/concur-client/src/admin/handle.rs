@@ -64,6 +64,7 @@ impl Admin {
             scope,
             purpose,
             ignored_nodes: Vec::new(),
+            listed_addresses: Arc::default(),
             listener: Arc::new(|_| {}),
         }))
     }
@@ -203,6 +204,13 @@ impl Admin {
         }
         let session = DirectorySession::open(&self.connector).await?;
         Ok(self.directory.lock().await.insert(session).clone())
+    }
+
+    /// Lets later requests use the nodes of this listing, if no endpoint responds.
+    pub(super) async fn follow_listing(&self, view: &ClusterView) {
+        if self.connector.record_listing(view) {
+            *self.directory.lock().await = None;
+        }
     }
 
     /// After an outage, the next request searches for a node that responds.

@@ -134,7 +134,8 @@ impl Etcd {
             Box::pin(self.wait_for_level(read_metadata, freshness, &context)).await?;
         }
         let started_at = std::time::Instant::now();
-        let last_step = match self.read_range(query, read_level(freshness != Level::Strong), &context).await {
+        let pending = meter.begin_wait();
+        let last_step = match self.read_range(query, read_level(freshness != Level::Strong), &context).inspect(|_| pending.end()).await {
             Ok(range) => {
                 annotate(|record| record.revision = range.answer.revision.0.unsigned_abs());
                 let mut answer = self.range_response(range, &context);
@@ -235,11 +236,15 @@ impl Etcd {
         context: &'a RequestContext,
     ) -> impl Future<Output = Result<Reply, Status>> + 'a {
         let measurement = self.hosting.as_ref().zip(WriteSummary::of(&command));
+        let pending = meter.begin_wait();
         // A combinator holds the inner future once; an async block would hold it twice, and copy it.
-        self.execute(command, context).inspect(move |result| match (measurement, result) {
-            (Some((hosting, summary)), Ok(_)) => summary.measure(meter, &hosting.group, head.metadata().as_ref()),
-            (Some(_), Err(status)) => measure_error(&self.request_log, status),
-            (None, _) => {}
+        self.execute(command, context).inspect(move |result| {
+            pending.end();
+            match (measurement, result) {
+                (Some((hosting, summary)), Ok(_)) => summary.measure(meter, &hosting.group, head.metadata().as_ref()),
+                (Some(_), Err(status)) => measure_error(&self.request_log, status),
+                (None, _) => {}
+            }
         })
     }
 
@@ -319,10 +324,13 @@ impl Etcd {
         let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
             let level = read_level(is_serializable);
-            let result = match ResponseLimit::from_metadata(head.metadata())? {
+            let response_limit = ResponseLimit::from_metadata(head.metadata())?;
+            let pending = meter.begin_wait();
+            let result = match response_limit {
                 Some(limit) => Box::pin(self.query_limited(Query::Txn(txn), limit, level, context)).await,
                 None => self.query(Query::Txn(txn), level, context).await,
             };
+            pending.end();
             match &result {
                 Ok(_) => ReadSummary::default().measure(meter, head.metadata().as_ref(), level, || 0),
                 Err(status) => measure_error(&self.request_log, status),

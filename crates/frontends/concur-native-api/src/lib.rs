@@ -353,7 +353,10 @@ impl NativeFrontend {
         }
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
-        let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
+        let client_token = parse_token(&request.token)?;
+        let pending = meter.begin_wait();
+        let result = handle.with_token_confirmed(client_token, operation, timeout).await;
+        pending.end();
         let lacks_space = || {
             store_of(group).is_some_and(|store| store.lacks_space_for(&command))
                 || tree_access::tree_of(group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
@@ -455,7 +458,9 @@ impl NativeFrontend {
         let (body, client_token) = (self.authenticated_query(group, credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level, degrade: request.degrade };
         let default_level = if uses_default_level { self.default_read_level(group) } else { Level::Strong };
+        let pending = meter.begin_wait();
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
+        pending.end();
         let (mut reply, mut token) = match result {
             Ok(result) => result,
             Err(reason) => {

@@ -146,7 +146,7 @@ pub(crate) fn wants_tie_break(namespace: &Namespace) -> bool {
     matches!(namespace.spec.placement, Placement::Planned { survive: Survival::EitherRegion, .. })
 }
 
-fn has_plain_majorities(configuration: &Configuration) -> bool {
+pub(crate) fn has_plain_majorities(configuration: &Configuration) -> bool {
     QuorumChoice::of(configuration) == QuorumChoice::Majority && !configuration.is_weighted()
 }
 

@@ -12,7 +12,7 @@ mod watch_meter;
 
 pub use log::{RequestLog, Subscription};
 #[cfg(feature = "serve")]
-pub use meter::{RequestMeter, SharedRecord, annotate};
+pub use meter::{PendingRequest, RequestMeter, SharedRecord, annotate};
 pub use queue::{QueuedRecord, RecordBatch, RequestFilter};
 pub use record::{CallInfo, KeyOperation, Outcome, RequestRecord, snake_case};
 pub use watch_meter::{WATCH_REPORT_INTERVAL, WatchMeter};

@@ -1,7 +1,7 @@
 //! [`History`] keeps the last hour of each client region's latency, and the elections and moves that successive surveys reveal.
 
 use super::html::{element, table, text};
-use super::overview::{Overview, Requests, WINDOW};
+use super::overview::{Namespace, Requests, WINDOW};
 use concur_charts::console::LatencyHistory;
 use concur_charts::{Line, Palette, Picture, Unit};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -48,22 +48,23 @@ struct Placement {
 }
 
 impl History {
-    pub(super) fn record(&mut self, now: SystemTime, overview: &Overview) {
+    /// `node_regions` are the regions that have a node.
+    pub(super) fn record(&mut self, now: SystemTime, namespaces: &[Namespace], node_regions: &[&str]) {
         self.samples.values_mut().for_each(|samples| samples.retain(|sample| age(now, sample.time).is_some()));
         self.samples.retain(|_, samples| !samples.is_empty());
-        self.record_latencies(now, overview);
-        self.record_events(now, overview);
+        self.record_latencies(now, namespaces, node_regions);
+        self.record_events(now, namespaces);
     }
 
-    fn record_latencies(&mut self, now: SystemTime, overview: &Overview) {
+    fn record_latencies(&mut self, now: SystemTime, namespaces: &[Namespace], node_regions: &[&str]) {
         let mut totals = BTreeMap::<&str, Requests>::new();
-        for (region, requests) in overview.namespaces.iter().flat_map(|namespace| &namespace.clients) {
+        for (region, requests) in namespaces.iter().flat_map(|namespace| &namespace.clients) {
             totals.entry(region).or_default().add(requests);
         }
 
         for (region, total) in totals {
             let has_room = self.samples.len() < REGIONS_MAX || self.samples.contains_key(region);
-            if !has_room && overview.nodes.iter().all(|node| node.region != region) {
+            if !has_room && !node_regions.contains(&region) {
                 continue;
             }
             let samples = self.samples.entry(region.into()).or_default();
@@ -74,10 +75,10 @@ impl History {
         }
     }
 
-    fn record_events(&mut self, now: SystemTime, overview: &Overview) {
+    fn record_events(&mut self, now: SystemTime, namespaces: &[Namespace]) {
         let mut previous = std::mem::take(&mut self.placements);
         let (mut elections, mut moves) = (Vec::new(), Vec::new());
-        for namespace in &overview.namespaces {
+        for namespace in namespaces {
             let (name, old) = (namespace.name, previous.remove(namespace.name).unwrap_or_default());
             let leader = if namespace.leader.is_empty() { &old.leader } else { namespace.leader };
             let voters = Vec::from_iter(BTreeSet::from_iter(namespace.voters.iter().copied())).join(", ");

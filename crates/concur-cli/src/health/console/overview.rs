@@ -1,4 +1,7 @@
 //! [`Overview`] joins the nodes' measurements with the directory's listing and the findings of the health model.
+//!
+//! Every state comes from one [`Listing`], so that headings, rows, the map and the verdict agree. The measurements, which arrive more often,
+//! add only figures and leaders.
 
 use crate::audit::evidence::{join, rule_text};
 use crate::health::status::DIRECTORY_NAME;
@@ -7,10 +10,11 @@ use concur_base::MemberState;
 use concur_base::helpers::pluralise;
 use concur_client::admin::Verdict;
 use concur_client::directory::{ClusterView, KeyspaceView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
-use concur_directory::health::ReportedFinding;
+use concur_directory::FailureDomains;
+use concur_directory::health::{Cause, ReportedFinding};
 use concur_measure::ClusterMeasurements;
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
-use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, StatusResponse};
+use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeStatus, StatusResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,10 +26,18 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 pub(super) struct Listing {
     pub(super) findings: Vec<Finding>,
     pub(super) verdict: Verdict,
-    /// The nodes that are joining, draining or leaving.
-    pub(super) node_states: BTreeMap<String, &'static str>,
+    pub(super) nodes: Vec<ListedNode>,
+    pub(super) domains: FailureDomains,
     pub(super) namespaces: BTreeMap<String, ListedNamespace>,
     pub(super) keyspaces: Vec<KeyspaceView>,
+}
+
+#[derive(Debug)]
+pub(super) struct ListedNode {
+    pub(super) name: String,
+    pub(super) region: String,
+    /// `up`, `joining`, `draining` or `leaving`.
+    pub(super) state: &'static str,
 }
 
 #[derive(Debug, Default)]
@@ -43,8 +55,7 @@ pub(super) struct ListedNamespace {
 pub(super) struct Overview<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) namespaces: Vec<Namespace<'a>>,
-    pub(super) keyspaces: &'a [KeyspaceView],
-    pub(super) verdict: Verdict,
+    pub(super) listing: &'a Listing,
     pub(super) listing_error: Option<String>,
 }
 
@@ -52,7 +63,9 @@ pub(super) struct Node<'a> {
     pub(super) name: &'a str,
     pub(super) region: &'a str,
     pub(super) state: &'static str,
-    /// `None` if it is unreachable.
+    /// Whether it takes part in the cluster.
+    pub(super) is_up: bool,
+    /// `None` if it is not up, or the survey has not reached it.
     pub(super) measured: Option<&'a NodeMeasurements>,
     pub(super) led_count: usize,
     pub(super) problem: Option<String>,
@@ -70,7 +83,7 @@ pub(super) struct Namespace<'a> {
     /// The requests by client region.
     pub(super) clients: BTreeMap<&'a str, Requests>,
     pub(super) is_unavailable: bool,
-    /// Whether one of its findings is more than a warning.
+    /// Whether it or one of its voters has a finding that is more than a warning.
     pub(super) has_error: bool,
     pub(super) problem: Option<String>,
 }
@@ -86,16 +99,14 @@ pub(super) struct Requests {
 impl Listing {
     pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
         let verdict = Verdict::of(health, health.nodes.len());
-        let mut listing = Self { verdict, findings: health.findings.clone(), keyspaces: view.keyspaces.clone(), ..Self::default() };
-        for node in &view.nodes {
-            let state = match node.state {
-                NodeState::Active if node.has_joined || !view.has_directory => continue,
-                NodeState::Active => "joining",
-                NodeState::Draining => "draining",
-                _ => "leaving",
-            };
-            listing.node_states.insert(node.name.clone(), state);
-        }
+        let mut listing = Self {
+            verdict,
+            findings: health.findings.clone(),
+            nodes: health.nodes.iter().map(|report| ListedNode::of(view, report)).collect(),
+            domains: view.failure_domains(),
+            keyspaces: view.keyspaces.clone(),
+            ..Self::default()
+        };
         let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
         listing.namespaces = namespaces.map(|namespace| (namespace.name.clone(), ListedNamespace::of(namespace))).collect();
         for planned in &view.moves {
@@ -107,8 +118,42 @@ impl Listing {
             let listed = listing.namespaces.entry(namespace.name.clone()).or_default();
             listed.state = state_name(view.namespace(&namespace.name).map_or(NamespaceState::Ready, |it| it.state), namespace.health());
             listed.health = namespace.health();
+            listed.voters.clone_from(&namespace.voters);
         }
         listing
+    }
+
+    pub(super) fn has_error(&self) -> bool {
+        self.findings.iter().any(ReportedFinding::is_error)
+    }
+
+    /// The findings of a node itself and of its replicas, the most severe first.
+    fn findings_at<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Finding> {
+        self.findings.iter().filter(move |finding| finding.node == node)
+    }
+
+    fn is_up(&self, node: &str) -> bool {
+        !self.findings_at(node).any(|finding| finding.known_cause().is_some_and(Cause::is_absence))
+    }
+
+    /// The worst error of each node that has one of its own, in a few words.
+    fn node_errors(&self) -> BTreeMap<&str, String> {
+        let errors = self.findings.iter().filter(|finding| finding.is_error() && finding.namespace.is_empty());
+        errors.rev().map(|finding| (finding.node.as_str(), describe_cause(finding))).collect()
+    }
+}
+
+impl ListedNode {
+    fn of(view: &ClusterView, report: &NodeStatus) -> Self {
+        let listed = view.node(&report.name);
+        let state = listed.map_or("up", |node| match node.state {
+            NodeState::Active if node.has_joined || !view.has_directory => "up",
+            NodeState::Active => "joining",
+            NodeState::Draining => "draining",
+            _ => "leaving",
+        });
+        let region = listed.map(|node| &node.region).filter(|region| !region.is_empty()).unwrap_or(&report.region);
+        Self { name: report.name.clone(), region: region.clone(), state }
     }
 }
 
@@ -133,39 +178,51 @@ impl ListedNamespace {
 impl<'a> Overview<'a> {
     pub(super) fn new(measurements: &'a ClusterMeasurements, listing: &'a Listing, listing_error: Option<&str>) -> Self {
         let mut views = measurements.namespaces();
-        for name in listing.namespaces.keys() {
-            views.entry(name).or_default();
-        }
-        let is_down = |name: &str| measurements.unreachable.iter().any(|node| node.name == name);
-        let namespace = |(name, views): (&'a str, Vec<_>)| {
-            let texts = listing.findings.iter().filter(|finding| finding.namespace == name).map(ReportedFinding::text);
+        let node_errors = listing.node_errors();
+        let namespace = |(name, listed): (&'a String, &'a ListedNamespace)| {
+            let findings = Vec::from_iter(listing.findings.iter().filter(|finding| finding.namespace == *name));
+            let voter_error = |voter: &String| Some(format!("its voter {voter}: {}", node_errors.get(voter.as_str())?));
+            let voter_errors = Vec::from_iter(listed.voters.iter().filter_map(voter_error));
+            let has_error = !voter_errors.is_empty() || findings.iter().any(|finding| finding.is_error());
+
+            // The finding of an outage names the absent voters itself.
+            let has_outage = findings.iter().any(|finding| finding.known_cause().is_some_and(Cause::is_outage));
+            let texts = findings.iter().map(|finding| finding.text()).chain(voter_errors.into_iter().filter(|_| !has_outage));
             let problem = texts.reduce(|first, next| format!("{first}; {next}"));
-            let has_error = listing.findings.iter().any(|finding| finding.namespace == name && finding.is_error());
-            Namespace { problem, has_error, ..Namespace::new(name, &views, listing.namespaces.get(name), is_down) }
+
+            let views = views.remove(name.as_str()).unwrap_or_default();
+            Namespace { problem, has_error, ..Namespace::new(name, &views, Some(listed), |node| !listing.is_up(node)) }
         };
-        let mut namespaces: Vec<_> = views.into_iter().map(namespace).collect();
+        let mut namespaces: Vec<_> = listing.namespaces.iter().map(namespace).collect();
         namespaces.sort_by_key(|it| (!it.is_unavailable, it.problem.is_none(), it.listed.is_none_or(|listed| listed.moves.is_empty())));
-        let worst_cause = |name: &String| {
-            let finding = listing.findings.iter().find(|finding| finding.node == *name)?;
-            Some(finding.cause.trim_start_matches("node_").replace('_', " "))
+
+        let node = |ListedNode { name, region, state }: &'a ListedNode| {
+            let is_up = listing.is_up(name);
+            Node {
+                name,
+                region,
+                state,
+                is_up,
+                measured: measurements.nodes.iter().find(|measured| is_up && measured.name == *name),
+                led_count: namespaces.iter().filter(|namespace| namespace.leader == name).count(),
+                problem: listing.findings_at(name).next().map(describe_cause),
+            }
         };
-        let node = |(name, region, measured): (&'a String, &'a String, Option<&'a NodeMeasurements>)| Node {
-            name,
-            region,
-            state: listing.node_states.get(name).copied().unwrap_or("up"),
-            measured,
-            led_count: namespaces.iter().filter(|namespace| namespace.leader == name).count(),
-            problem: worst_cause(name).or_else(|| measured.is_none().then(|| "unreachable".into())),
-        };
-        let unreachable = measurements.unreachable.iter().map(|node| (&node.name, &node.region, None));
-        let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
-        nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
-        let listing_error = listing_error.map(|error| format!("the findings, placements and moves may be old: {error}"));
-        Self { nodes, namespaces, keyspaces: &listing.keyspaces, verdict: listing.verdict.clone(), listing_error }
+        let mut nodes: Vec<_> = listing.nodes.iter().map(node).collect();
+        nodes.sort_by_key(|node| (node.is_up, node.problem.is_none(), node.name.len()));
+
+        let listing_error = listing_error.map(|error| format!("the states on this page may be old: {error}"));
+        Self { nodes, namespaces, listing, listing_error }
     }
 }
 
 impl<'a> Namespace<'a> {
+    /// The namespaces as a survey alone shows them.
+    pub(super) fn measured(measurements: &'a ClusterMeasurements) -> Vec<Self> {
+        let is_down = |name: &str| measurements.unreachable.iter().any(|node| node.name == name);
+        measurements.namespaces().into_iter().map(|(name, views)| Self::new(name, &views, None, is_down)).collect()
+    }
+
     fn new(
         name: &'a str,
         views: &[(&'a NodeMeasurements, &'a NamespaceMeasurements)],
@@ -211,8 +268,17 @@ impl<'a> Namespace<'a> {
         }
     }
 
+    /// Whether it is known to accept all requests.
+    pub(super) fn is_available(&self) -> bool {
+        self.listed.is_some_and(|listed| listed.health == NamespaceHealth::Available)
+    }
+
     pub(super) fn requests_per_s(&self) -> f64 {
         self.clients.values().map(|requests| requests.per_s).sum()
+    }
+
+    pub(super) fn failures_per_s(&self) -> f64 {
+        self.clients.values().map(|requests| requests.failed_per_s).sum()
     }
 }
 
@@ -227,4 +293,8 @@ impl Requests {
 
 pub(super) fn per_second(count: u64, window_ms: u64) -> f64 {
     count as f64 * 1e3 / window_ms.max(1000) as f64
+}
+
+fn describe_cause(finding: &Finding) -> String {
+    finding.cause.trim_start_matches("node_").replace('_', " ")
 }

@@ -14,8 +14,27 @@ function navigate(changes, method) {
   refresh();
 }
 
+// Rows change their order. The row that has the focus or the selection must stay with its subject, so the others move around it.
+function alignRows(old, fresh) {
+  const rows = [...old.rows];
+  const rowOf = node => rows.find(row => row.contains(node));
+  const held = rowOf(document.activeElement) ?? (getSelection().isCollapsed ? null : rowOf(getSelection().anchorNode));
+  if (!held) return;
+
+  const hasSameName = row => row.cells[0].textContent === held.cells[0].textContent;
+  const target = [...fresh.rows].filter(hasSameName)[rows.filter(hasSameName).indexOf(held)];
+  if (!target) {
+    // Its subject is gone, and a key must not act on another.
+    if (held.contains(document.activeElement)) document.activeElement.blur();
+    return;
+  }
+  while (held.sectionRowIndex > target.sectionRowIndex) held.after(held.previousSibling);
+  while (held.sectionRowIndex < target.sectionRowIndex) held.before(held.nextSibling ?? document.createElement('tr'));
+}
+
 // Makes the children of `old` equal to those of `fresh`. Selected text keeps its value until it is released.
 function merge(old, fresh) {
+  if (old.nodeName === 'TBODY') alignRows(old, fresh);
   const [olds, freshes] = [[...old.childNodes], [...fresh.childNodes]];
   olds.slice(freshes.length).forEach(node => node.remove());
   freshes.forEach((node, index) => {

@@ -8,7 +8,6 @@ use super::{advice, residency, views};
 use crate::loopback::{CSS, Content, HTML, JAVASCRIPT, JSON, Rejection, Site};
 use http::StatusCode;
 use serde_json::{Value, json};
-use std::rc::Rc;
 use std::time::SystemTime;
 
 pub(super) const PAGE: &str = include_str!("page.html");
@@ -52,24 +51,34 @@ impl ConsoleSite {
             return Some(json!({ "html": "", "age_ms": null, "is_stale": true, "error": measurements.error }));
         }
 
-        let (age_ms, is_stale) = (measurements.age.map(|age| age.as_millis() as u64), measurements.is_stale());
+        let (mut age, mut is_stale) = (measurements.age, measurements.is_stale());
+        let mut error = measurements.error;
         let html = if name == "residency" {
             residency::render(&self.sources.audit.read(), selection)
         } else if name == "advice" {
-            advice::render(&self.sources.advice.read(), selection)
+            advice::render(&self.sources.advice.read(), measurements.value.as_deref(), selection)
         } else if name == "history" {
             self.sources.history.borrow().render(SystemTime::now())
         } else if name == "usage" || name == "requests" {
             let view = if name == "usage" { View::Usage { depth: selection.depth } } else { View::Requests };
             measurements.value.map(|measured| self.insight.render(view, &measured, selection)).unwrap_or_default()
         } else {
-            let loading_note = listing.value.is_none().then_some("they are still loading");
-            let (view, listed) = (views::find(name)?, listing.value.unwrap_or_default());
-            // The notice of a lost cluster covers its directory.
-            let listing_error = listing.error.as_deref().or(loading_note).filter(|_| measurements.error.is_none());
-            let render = |measured: Rc<_>| view(&Overview::new(&measured, &listed, listing_error), selection);
-            measurements.value.map(render).unwrap_or_default()
+            let view = views::find(name)?;
+            is_stale |= listing.is_stale();
+            age = age.zip(listing.age).map(|(survey_age, listing_age)| survey_age.max(listing_age));
+            match measurements.value.zip(listing.value) {
+                Some((measured, listed)) => {
+                    // The notice of a lost cluster covers its directory.
+                    let listing_error = listing.error.as_deref().filter(|_| error.is_none());
+                    view(&Overview::new(&measured, &listed, listing_error), selection)
+                }
+                None => {
+                    error = error.or(listing.error);
+                    String::new()
+                }
+            }
         };
-        Some(json!({ "html": html, "age_ms": age_ms, "is_stale": is_stale, "error": measurements.error }))
+        let age_ms = age.map(|age| age.as_millis() as u64);
+        Some(json!({ "html": html, "age_ms": age_ms, "is_stale": is_stale, "error": error }))
     }
 }

@@ -1,8 +1,9 @@
 //! The console's data. Each [`Source`] is fetched in the background, once for all tabs, and only while a page asks for it.
 //! The exception is the survey, which the history asks for every ten seconds.
 
+use super::advice::AdviceSummary;
 use super::history::History;
-use super::overview::{Listing, Overview, WINDOW};
+use super::overview::{Listing, Namespace, WINDOW};
 use super::residency::AuditSummary;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur_client::admin::{Admin, ClusterMeasurements};
@@ -18,7 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A survey waits three seconds for a node that does not respond.
 const SURVEY_TIME_MAX: Duration = Duration::from_millis(3200);
-const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+/// An assessment waits as long, and so do the calls to a silent node and to its witnesses.
+const LISTING_TIME_MAX: Duration = Duration::from_secs(10);
 const ADVICE_INTERVAL: Duration = Duration::from_secs(10);
 const ADVICE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -26,7 +28,7 @@ pub(super) struct Sources {
     pub(super) measurements: Rc<Source<ClusterMeasurements>>,
     pub(super) listing: Rc<Source<Listing>>,
     pub(super) audit: Rc<Source<AuditSummary>>,
-    pub(super) advice: Rc<Source<Advice>>,
+    pub(super) advice: Rc<Source<AdviceSummary>>,
     pub(super) history: Rc<RefCell<History>>,
     /// Whether the cluster has refused a survey since its last successful one, as it does once the operator is removed.
     pub(super) is_refused: Rc<Cell<bool>>,
@@ -56,20 +58,38 @@ impl Sources {
             measurements: start_surveys(measurer, Rc::clone(&history), Rc::clone(&is_refused)),
             history,
             is_refused,
-            listing: Source::start(
-                async move || Ok(Listing::of(&lister.send(DirectoryRequest::list()).await?, &lister.health().await?)),
-                |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
-            ),
+            listing: start_listings(lister),
             audit: Source::start(
                 async move || {
                     let (entries, view) = auditor.audit_entries().await?;
-                    Ok(AuditSummary::of(entries, view.has_directory))
+                    Ok(AuditSummary::of(entries, view.has_directory, view.failure_domains()))
                 },
-                |_| AUDIT_INTERVAL,
+                audit_interval,
             ),
-            advice: Source::start(async move || compute_advice(&advisor).await, |_| ADVICE_INTERVAL),
+            advice: start_advice(advisor),
         }
     }
+}
+
+fn start_listings(admin: Admin) -> Rc<Source<Listing>> {
+    let mut has_node_finding = false;
+    let list = async move || {
+        // `health` takes one call while all nodes report. Otherwise it would only delay the full status.
+        let assess = async { if has_node_finding { admin.status().await.map(|status| status.health) } else { admin.health().await } };
+        let (view, health) = tokio::try_join!(admin.send(DirectoryRequest::list()), assess)?;
+        has_node_finding = health.findings.iter().any(|finding| !finding.node.is_empty());
+        Ok(Listing::of(&view, &health))
+    };
+    Source::start(list, listing_interval)
+}
+
+fn start_advice(admin: Admin) -> Rc<Source<AdviceSummary>> {
+    let mut previous = AdviceSummary::default();
+    let advise = async move || {
+        previous = previous.followed_by(compute_advice(&admin).await?);
+        Ok(previous.clone())
+    };
+    Source::start(advise, |_| ADVICE_INTERVAL)
 }
 
 fn start_surveys(admin: Admin, history: Rc<RefCell<History>>, is_refused: Rc<Cell<bool>>) -> Rc<Source<ClusterMeasurements>> {
@@ -77,7 +97,8 @@ fn start_surveys(admin: Admin, history: Rc<RefCell<History>>, is_refused: Rc<Cel
         let result = admin.measure(WINDOW, None).await;
         is_refused.set(result.as_ref().is_err_and(|error| is_refused.get() || !error.is_transient()));
         let measurements = result?;
-        history.borrow_mut().record(SystemTime::now(), &Overview::new(&measurements, &Listing::default(), None));
+        let node_regions = Vec::from_iter(measurements.nodes.iter().map(|node| node.region.as_str()));
+        history.borrow_mut().record(SystemTime::now(), &Namespace::measured(&measurements), &node_regions);
         Ok(measurements)
     };
     let source = Source::start(survey, survey_interval);
@@ -95,6 +116,22 @@ fn start_surveys(admin: Admin, history: Rc<RefCell<History>>, is_refused: Rc<Cel
 /// A survey costs more with every namespace, so a large cluster is asked less often.
 fn survey_interval(measurements: &ClusterMeasurements) -> Duration {
     Duration::from_millis(800 + measurements.rules.len().min(4096) as u64)
+}
+
+fn listing_interval(listing: &Listing) -> Duration {
+    Duration::from_millis(1000 + 3 * listing.namespaces.len() as u64)
+}
+
+/// Each reading takes the whole log, so a long one is read less often.
+fn audit_interval(audit: &AuditSummary) -> Duration {
+    Duration::from_millis((1000 + audit.entry_count.unwrap_or(0)).min(30_000))
+}
+
+impl Reading<Listing> {
+    /// Whether the next listing is overdue.
+    pub(super) fn is_stale(&self) -> bool {
+        self.value.as_ref().zip(self.age).is_none_or(|(value, age)| age > listing_interval(value) + LISTING_TIME_MAX)
+    }
 }
 
 impl Reading<ClusterMeasurements> {

@@ -1,15 +1,18 @@
 //! Tests of the views on a synthetic cluster of the largest supported size, and of polling.
 
+use super::advice::AdviceSummary;
 use super::history::History;
 use super::html::{Selection, command_line};
-use super::overview::{ListedNamespace, Listing, Namespace, Overview};
+use super::overview::{ListedNamespace, ListedNode, Listing, Namespace, Overview};
 use super::residency::{self, AuditSummary};
 use super::sources::{Reading, Source};
 use super::{advice, server, views};
 use crate::loopback;
 use concur_base::MemberState;
 use concur_client::directory::AuditEntry;
-use concur_lab::advice::{Advice, Scope, advise};
+use concur_directory::FailureDomains;
+use concur_directory::health::{self, Cause};
+use concur_lab::advice::{Scope, advise};
 use concur_measure::ClusterMeasurements;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, UnreachableNode};
 use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, Severity, StatusResponse};
@@ -35,7 +38,8 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
         requests: 900 * i as u64,
         ..NodeMeasurements::default()
     };
-    let (mut nodes, mut listing): (Vec<_>, _) = ((0..64).map(node).collect(), Listing::default());
+    let (mut nodes, mut listing): (Vec<_>, Listing) = ((0..64).map(node).collect(), Listing::default());
+    listing.nodes = (0..64).map(|i| ListedNode { name: name(i), region: region(i), state: "up" }).collect();
     let strategy = crate::start::serve::parse_strategy(None).unwrap().0.traits.name;
     for i in 0..1000 {
         let member = |i| MemberView { name: name(i), role: MemberState::Voter, is_connected: true, ..MemberView::default() };
@@ -62,6 +66,7 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
         let health = StatusResponse { findings: listing.findings.clone(), ..Default::default() };
         listing.verdict = concur_client::admin::Verdict::of(&health, 100);
     }
+    listing.findings.push(health::Finding::new(Cause::NodeUnreachable, "unreachable").at_node(&name(63)).into());
     nodes[1].namespaces[0].traffic.failed = 50;
     nodes.pop();
     (
@@ -93,11 +98,11 @@ fn large_audit_log(suffix: &str) -> Reading<AuditSummary> {
         }
     }
     add(999, json!({ "event": "keys_erased", "erasure": "0000000000000001", "key_count": 1, "revision": 7 }));
-    reading(AuditSummary::of(entries, true), suffix)
+    reading(AuditSummary::of(entries, true, FailureDomains::default()), suffix)
 }
 
-fn large_advice(measurements: &ClusterMeasurements, suffix: &str) -> Reading<Advice> {
-    reading(advise(measurements, Scope::LEADERS), suffix)
+fn large_advice(measurements: &ClusterMeasurements, suffix: &str) -> Reading<AdviceSummary> {
+    reading(AdviceSummary::default().followed_by(advise(measurements, Scope::LEADERS)), suffix)
 }
 
 fn at(second: u64) -> SystemTime {
@@ -105,10 +110,10 @@ fn at(second: u64) -> SystemTime {
 }
 
 /// The survey of one namespace, with one write from `region`.
-fn small_overview<'a>(epoch: u64, leader: &'a str, voters: &'a str, region: &'a str) -> Overview<'a> {
+fn small_survey<'a>(epoch: u64, leader: &'a str, voters: &'a str, region: &'a str) -> [Namespace<'a>; 1] {
     let mut namespace = Namespace { name: "orders", epoch, leader, voters: voters.split(' ').collect(), ..Namespace::default() };
     namespace.clients.entry(region).or_default().writes.record(Duration::from_millis(70));
-    Overview { nodes: Vec::new(), namespaces: vec![namespace], keyspaces: &[], verdict: Default::default(), listing_error: None }
+    [namespace]
 }
 
 fn reading<T>(value: T, error: &str) -> Reading<T> {
@@ -128,7 +133,7 @@ fn large_cluster_is_paged_and_filtered_with_problems_first() {
     let unmapped = render(&Overview::new(&unmapped, &unmapped_listing, None), "cluster", "");
     let (audit, advised) = (large_audit_log(""), large_advice(&measurements, ""));
     let render_residency = |query| residency::render(&audit, &Selection::parse(query));
-    let render_advice = |query| advice::render(&advised, &Selection::parse(query));
+    let render_advice = |query| advice::render(&advised, Some(&measurements), &Selection::parse(query));
     let others = [("unmapped", unmapped), ("residency", render_residency("")), ("advice", render_advice(""))];
     for (view, html) in VIEWS.map(|view| (view, render(&overview, view, ""))).into_iter().chain(others) {
         assert!(html.len() < 100_000 && html.contains("1–25 of"), "{view} has {} bytes", html.len());
@@ -144,7 +149,7 @@ fn large_cluster_is_paged_and_filtered_with_problems_first() {
     assert!(render(&overview, "namespaces", "page=18446744073709551615").contains("976–1000 of 1000"));
     assert_eq!(render(&overview, "namespaces", "filter=TENANT%2D50&page=7").matches("scope=\"row\"").count(), 10);
     assert!(render(&overview, "latency", "filter=oregon").contains(" fail<"));
-    assert!(render(&overview, "latency", "filter=sydney").contains("1 node unreachable"));
+    assert!(render(&overview, "latency", "filter=sydney").contains("no figures from 1 node"));
     assert!(render(&overview, "load", "filter=nowhere").contains("Nothing matches"));
     assert!(render(&overview, "namespaces", "filter=tenant-500").contains("concur alarm disarm --namespace tenant-500"));
 
@@ -157,12 +162,36 @@ fn large_cluster_is_paged_and_filtered_with_problems_first() {
 }
 
 #[test]
+fn states_come_from_the_findings_even_if_the_survey_is_newer() {
+    let (mut measurements, listing) = large_cluster("");
+    measurements.nodes.remove(0);
+    measurements.unreachable.push(UnreachableNode { name: "n0".into(), region: REGIONS[0].into() });
+
+    let html = render(&Overview::new(&measurements, &listing, None), "cluster", "");
+
+    assert!(html.contains("63 of 64 nodes up") && !html.contains("n0: unreachable"));
+}
+
+#[test]
+fn advice_ends_with_its_epoch() {
+    let (mut measurements, _) = large_cluster("");
+    let advised = large_advice(&measurements, "");
+    let selection = Selection::parse("filter=tenant-000");
+    let html = advice::render(&advised, Some(&measurements), &selection);
+    assert!(html.contains("concur member move-leader") && html.contains("ireland would gain"), "{html}");
+
+    measurements.nodes[0].namespaces[0].epoch += 1;
+    let html = advice::render(&advised, Some(&measurements), &selection);
+    assert!(!html.contains("concur member move-leader") && html.contains("has just changed"), "{html}");
+}
+
+#[test]
 fn hostile_names_stay_text() {
     let suffix = "\"'><img src=x>`</svg>";
     let (measurements, listing) = large_cluster(suffix);
     let overview = Overview::new(&measurements, &listing, Some(suffix));
     let residency = residency::render(&large_audit_log(suffix), &Selection::default());
-    let advice = advice::render(&large_advice(&measurements, suffix), &Selection::default());
+    let advice = advice::render(&large_advice(&measurements, suffix), None, &Selection::default());
     assert!(residency.contains("<svg") && residency.contains("root&") && advice.contains("concur member move-leader"));
     for (view, html) in
         VIEWS.map(|view| (view, render(&overview, view, ""))).into_iter().chain([("residency", residency), ("advice", advice)])
@@ -176,7 +205,7 @@ fn history_tells_elections_from_moves_and_leaves_gaps() {
     let mut history = History::default();
     let surveys = [(0, 1, "a", "a b"), (10, 1, "", "a b"), (20, 1, "b", "b a"), (60, 2, "a", "a b"), (70, 3, "a", "a <img>")];
     for (second, epoch, leader, voters) in surveys {
-        history.record(at(second), &small_overview(epoch, leader, voters, "<img>"));
+        history.record(at(second), &small_survey(epoch, leader, voters, "<img>"), &[]);
     }
 
     let html = history.render(at(80));
@@ -192,12 +221,12 @@ fn history_is_bounded_and_forgets_after_an_hour() {
     let mut history = History::default();
     for second in 0..1000 {
         let name = format!("name{second}");
-        history.record(at(second), &small_overview(1, &name, "a b", &name));
+        history.record(at(second), &small_survey(1, &name, "a b", &name), &[]);
     }
     let count_marks = |html: String| ["<circle", "<rect"].map(|tag| html.split_once("</svg>").unwrap().0.matches(tag).count());
     assert_eq!(count_marks(history.render(at(1000))), [16, 200]);
 
-    history.record(at(4600), &small_overview(1, "", "a b", "later"));
+    history.record(at(4600), &small_survey(1, "", "a b", "later"), &[]);
     assert_eq!(count_marks(history.render(at(4600))), [1, 0]);
 }
 

@@ -9,7 +9,7 @@ use concur_charts::console::{ClusterMap, ClusterSite, NodeMarker};
 use concur_charts::{Palette, Picture, Unit};
 use concur_directory::RouteView;
 use concur_directory::shard_names::keyspace_of_shard;
-use concur_measure::Latencies;
+use concur_measure::{Latencies, NodeMeasurements};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE_ROWS: usize = 25;
@@ -28,8 +28,8 @@ pub(super) fn find(name: &str) -> Option<fn(&Overview, &Selection) -> String> {
 
 fn cluster(overview: &Overview, selection: &Selection) -> String {
     let (nodes, map) = (matching_nodes(overview, selection), cluster_map(overview));
-    let up_count = overview.nodes.iter().filter(|node| node.measured.is_some()).count();
-    let serving_count = overview.namespaces.iter().filter(|namespace| !namespace.is_unavailable).count();
+    let up_count = overview.nodes.iter().filter(|node| node.is_up).count();
+    let serving_count = overview.namespaces.iter().filter(|namespace| namespace.is_available()).count();
     let heading = format!(
         "{up_count} of {} up, {serving_count} of {} available",
         pluralise(overview.nodes.len(), "node"),
@@ -38,11 +38,11 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
     let row = |node: &&Node| {
         let hosted = node.measured.map(|measured| format!("{}, leads {}", measured.namespaces.len(), node.led_count));
         let round_trips = node.measured.iter().flat_map(|measured| &measured.round_trips);
-        let is_up = |peer: &str| overview.nodes.iter().any(|other| other.name == peer && other.measured.is_some());
+        let is_up = |peer: &str| overview.nodes.iter().any(|other| other.name == peer && other.is_up);
         let nearest = round_trips.filter(|(peer, _)| is_up(peer)).min_by_key(|(_, trip)| trip.median_us);
         let nearest = nearest.map(|(peer, trip)| format!("{peer}, {}", Unit::Milliseconds.text(trip.median_us as f64 / 1e3)));
         // During a fault, the verdict has the only next step.
-        let may_retire = up_count == overview.nodes.len() && serving_count == overview.namespaces.len();
+        let may_retire = !overview.listing.has_error() && serving_count == overview.namespaces.len();
         let action =
             if may_retire { vec![element("span", "muted", "to retire it: "), command("node drain", node.name)] } else { Vec::new() };
         let [hosted, nearest] = [hosted, nearest].map(|cell| text(cell.unwrap_or_default()));
@@ -51,7 +51,7 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
     let (page, pager) = selection.page(&nodes, PAGE_ROWS);
     let [wide, narrow] = [1100, 368].map(|width| map.draw(width, &Palette::default()));
     format!(
-        "{}<ul class=\"problems\">{}</ul><figure><div class=\"large\">{wide}</div><div class=\"small\">{narrow}</div><figcaption>Dots are nodes, a ring \
+        "{}{}<figure><div class=\"large\">{wide}</div><div class=\"small\">{narrow}</div><figcaption>Dots are nodes, a ring \
          marks a leader, and a cross an unreachable node. Lines show measured round trips.</figcaption></figure><div>{pager}</div>{}",
         element("h1", "", heading),
         problems(overview),
@@ -61,19 +61,22 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
 
 fn problems(overview: &Overview) -> String {
     let mut lines = Vec::from_iter(overview.listing_error.clone());
-    if !overview.verdict.issues.is_empty() {
-        lines.push(overview.verdict.headline.clone());
+    let verdict = &overview.listing.verdict;
+    if !verdict.issues.is_empty() {
+        lines.push(verdict.headline.clone());
     }
-    for issue in &overview.verdict.issues {
+    for issue in &verdict.issues {
         lines.push(format!("{}. {}", issue.lines.join("; "), issue.next_step.as_deref().unwrap_or_default()));
     }
 
     let rest = lines.len().saturating_sub(PROBLEMS_MAX);
     let rest = (rest > 0).then(|| format!("and {rest} more, which `concur status` lists"));
-    lines.iter().take(PROBLEMS_MAX).chain(&rest).map(|line| format!("<li>{}</li>", prose(line))).collect()
+    let items: String = lines.iter().take(PROBLEMS_MAX).chain(&rest).map(|line| format!("<li>{}</li>", prose(line))).collect();
+    let class = if items.is_empty() || overview.listing.has_error() { "problems" } else { "problems warnings" };
+    format!("<ul class=\"{class}\">{items}</ul>")
 }
 
-/// One site for each region. Nodes without one are sites of their own, unless there are too many to label.
+/// One site for each region or zone. Nodes without one are sites of their own, unless there are too many to label.
 fn cluster_map(overview: &Overview) -> ClusterMap {
     let (mut map, mut site_of) = (ClusterMap::default(), BTreeMap::new());
     let mut nodes: Vec<&Node> = overview.nodes.iter().collect();
@@ -85,11 +88,11 @@ fn cluster_map(overview: &Overview) -> ClusterMap {
             region => region,
         };
         if map.sites.last().is_none_or(|site| site.name != name) {
-            let position = concur_regions::find(node.region).map(|region| (region.latitude, region.longitude));
+            let position = overview.listing.domains.cloud_region(node.region).map(|region| (region.latitude, region.longitude));
             map.sites.push(ClusterSite { name: name.into(), position, nodes: Vec::new() });
         }
-        let marker = match (node.measured, node.led_count) {
-            (None, _) => NodeMarker::Unreachable,
+        let marker = match (node.is_up, node.led_count) {
+            (false, _) => NodeMarker::Unreachable,
             (_, 0) => NodeMarker::Follower,
             _ => NodeMarker::Leader,
         };
@@ -124,14 +127,14 @@ fn namespaces(overview: &Overview, selection: &Selection) -> String {
             text(namespace.strategy),
             text(namespace.leader),
             [text(namespace.voters.join(", ")), placement].into_iter().collect(),
-            text(Unit::PerSecond.text(namespace.requests_per_s())),
+            request_rate(namespace.requests_per_s(), namespace.failures_per_s()),
             command("namespace describe", namespace.name),
         ]
     };
     let (mut namespaces, mut is_listed) = (matching_namespaces(overview, selection), shard_filter());
     // Without the directory's listing, no route stands for the shards.
     namespaces.retain(|it| {
-        selection.is_filtered() || overview.keyspaces.is_empty() || is_listed(keyspace_of_shard(it.name), it.problem.is_some())
+        selection.is_filtered() || overview.listing.keyspaces.is_empty() || is_listed(keyspace_of_shard(it.name), it.problem.is_some())
     });
     let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
     let problem_count = overview.namespaces.iter().filter(|namespace| namespace.problem.is_some()).count();
@@ -157,7 +160,7 @@ struct RouteSummary<'a> {
 /// Those with a problem come first.
 fn route_summaries<'a>(overview: &'a Overview) -> Vec<RouteSummary<'a>> {
     let (by_name, mut summaries) = (BTreeMap::from_iter(overview.namespaces.iter().map(|it| (it.name, it))), Vec::new());
-    for (keyspace, route) in overview.keyspaces.iter().flat_map(|it| it.routes.iter().map(|route| (it.name.as_str(), route))) {
+    for (keyspace, route) in overview.listing.keyspaces.iter().flat_map(|it| it.routes.iter().map(|route| (it.name.as_str(), route))) {
         let shards = Vec::from_iter(route.shards.iter().filter_map(|shard| by_name.get(shard.as_str()).copied()));
         let is_unavailable = !route.is_removing && shards.iter().filter(|shard| !shard.is_unavailable).count() < route.shards.len();
         let has_problem = is_unavailable || shards.iter().any(|shard| shard.problem.is_some());
@@ -171,6 +174,7 @@ fn route_summaries<'a>(overview: &'a Overview) -> Vec<RouteSummary<'a>> {
 fn routes_table(overview: &Overview, selection: &Selection) -> Html {
     let row = |it: RouteSummary| {
         let total_per_s: f64 = it.shards.iter().map(|shard| shard.requests_per_s()).sum();
+        let failures_per_s: f64 = it.shards.iter().map(|shard| shard.failures_per_s()).sum();
         let busiest = it.shards.iter().max_by(|a, b| a.requests_per_s().total_cmp(&b.requests_per_s())).filter(|_| total_per_s > 0.0);
         let busiest = busiest.map(|shard| format!("{:.0}% at {}", 100.0 * shard.requests_per_s() / total_per_s, shard.name));
         let node_count = BTreeSet::from_iter(it.shards.iter().flat_map(|shard| &shard.voters)).len();
@@ -179,12 +183,18 @@ fn routes_table(overview: &Overview, selection: &Selection) -> Html {
             text(prefix_text(&it.route.prefix)),
             state_element(it.is_unavailable, it.has_problem, &it.state),
             text(format!("{}, in {}", pluralise(node_count, "node"), rule_text(&it.route.regions))),
-            [text(Unit::PerSecond.text(total_per_s)), element("small", "", busiest.unwrap_or_default())].into_iter().collect(),
+            [request_rate(total_per_s, failures_per_s), element("small", "", busiest.unwrap_or_default())].into_iter().collect(),
             command("keyspace show", it.keyspace),
         ]
     };
     let routes = route_summaries(overview).into_iter().filter(|it| selection.matches([it.keyspace]));
     table(&["Keyspace", "Prefix", "Shards", "Placement", "Requests", "Details"], routes.map(row))
+}
+
+/// The rate of successful requests, and that of failed ones if there are any.
+fn request_rate(served_per_s: f64, failed_per_s: f64) -> Html {
+    let failures = (failed_per_s > 0.0).then(|| element("small", "bad", format!("{} fail", Unit::PerSecond.text(failed_per_s))));
+    std::iter::once(text(Unit::PerSecond.text(served_per_s))).chain(failures).collect()
 }
 
 fn state_element(is_unavailable: bool, has_problem: bool, state: &str) -> Html {
@@ -228,10 +238,9 @@ fn latency(overview: &Overview, selection: &Selection) -> String {
     };
     let cells = |region: &str, it: &Requests| {
         let silent_count = silent_nodes.iter().filter(|node| node.region == region).count();
-        let silence = (silent_count > 0).then(|| format!("{} unreachable", pluralise(silent_count, "node")));
-        let failures = (it.failed_per_s > 0.0).then(|| format!("{} fail", Unit::PerSecond.text(it.failed_per_s)));
-        let notes = failures.into_iter().chain(silence).map(|note| element("small", "bad", note));
-        let requests = std::iter::once(text(Unit::PerSecond.text(it.per_s))).chain(notes).collect();
+        let silence = (silent_count > 0).then(|| format!("no figures from {}", pluralise(silent_count, "node")));
+        let silence = silence.map(|note| element("small", "bad", note));
+        let requests = std::iter::once(request_rate(it.per_s, it.failed_per_s)).chain(silence).collect();
         vec![text(if region.is_empty() { "no region" } else { region }), requests, cell(&it.writes), cell(&it.reads)]
     };
     let (page, pager) = selection.page(&rows, PAGE_ROWS);
@@ -258,14 +267,16 @@ fn load(overview: &Overview, selection: &Selection) -> String {
         cells.resize(7, Html::default());
         cells
     };
-    let measured = || overview.nodes.iter().filter_map(|node| node.measured);
-    let served = Unit::PerSecond.text(measured().map(|node| per_second(node.requests, node.window_ms)).sum());
-    let refused = Unit::PerSecond.text(measured().map(|node| per_second(node.refused, node.window_ms)).sum());
+    let total = |count_of: fn(&NodeMeasurements) -> u64| {
+        let measured = overview.nodes.iter().filter_map(|node| node.measured);
+        Unit::PerSecond.text(measured.map(|node| per_second(count_of(node), node.window_ms)).sum())
+    };
+    let [served, refused, failed] = [total(|node| node.requests), total(|node| node.refused), total(|node| node.failed)];
     let nodes = matching_nodes(overview, selection);
     let (page, pager) = selection.page(&nodes, PAGE_ROWS);
     format!(
         "{}<p>Rates of the last {} seconds. {}</p><div>{pager}</div>{}",
-        element("h1", "", format!("Requests: {served} served, {refused} refused")),
+        element("h1", "", format!("Requests: {served} served, {refused} refused, {failed} failed")),
         WINDOW.as_secs(),
         prose(
             "An overloaded node refuses requests; failed ones timed out or found no leader. `concur node add NAME PEER-URL` adds capacity."
@@ -276,7 +287,7 @@ fn load(overview: &Overview, selection: &Selection) -> String {
 
 fn node_state(node: &Node) -> Html {
     match &node.problem {
-        Some(problem) => element("b", if node.measured.is_none() { "bad" } else { "warn" }, problem),
+        Some(problem) => element("b", if node.is_up { "warn" } else { "bad" }, problem),
         None => element("span", "good", node.state),
     }
 }

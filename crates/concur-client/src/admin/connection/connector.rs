@@ -7,15 +7,16 @@ use crate::access::login::log_in;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::headers::RequestHeaders;
+use crate::connection::relay::lock;
 use crate::connection::scope::Scope;
 use crate::connection::search::Search;
-use crate::directory::DirectoryError;
+use crate::directory::{ClusterView, DirectoryError};
 use crate::error::status_failure;
 use crate::error::texts::{Cause, DecodeCause};
 use crate::{Client, Options};
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use futures_util::StreamExt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -50,6 +51,8 @@ pub(crate) struct Connector {
     pub(crate) purpose: Purpose,
     /// See [`Admin::ignoring_running_nodes`](crate::admin::Admin::ignoring_running_nodes).
     pub(crate) ignored_nodes: Vec<String>,
+    /// The addresses of the nodes that the cluster has listed. They are tried after the endpoints.
+    pub(crate) listed_addresses: Arc<Mutex<Vec<String>>>,
     pub(crate) listener: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
 }
 
@@ -72,8 +75,17 @@ impl Connector {
         self.options.endpoints.clone()
     }
 
+    /// Remembers the nodes of a listing, so that a client that runs for long outlives its endpoints. Returns whether they have changed.
+    pub(in crate::admin) fn record_listing(&self, view: &ClusterView) -> bool {
+        let nodes = view.nodes.iter().filter(|node| self.options.may_dial(&node.client));
+        let addresses = nodes.map(|node| self.check.address_of(&node.name, &node.client));
+        let addresses = Vec::from_iter(addresses.filter(|address| !self.options.endpoints.contains(address)));
+        std::mem::replace(&mut *lock(&self.listed_addresses), addresses.clone()) != addresses
+    }
+
+    /// This connector with only these endpoints.
     pub(crate) fn with_endpoints(&self, endpoints: Vec<String>) -> Self {
-        let mut connector = self.clone();
+        let mut connector = Self { listed_addresses: Arc::default(), ..self.clone() };
         connector.options.endpoints = endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
         connector
     }
@@ -111,7 +123,7 @@ impl Connector {
         let mut addresses: Vec<String> = addresses.filter(|address| self.options.may_dial(address)).collect();
         let (preferred, others): (Vec<_>, Vec<_>) = self.endpoints().into_iter().partition(|endpoint| addresses.contains(endpoint));
         addresses.retain(|address| !preferred.contains(address));
-        self.with_endpoints([preferred, addresses, others].concat())
+        Self { listed_addresses: self.listed_addresses.clone(), ..self.with_endpoints([preferred, addresses, others].concat()) }
     }
 
     /// This connector with a token, and with a node that responds as the first endpoint.
@@ -160,7 +172,9 @@ impl Connector {
 
     /// A client of this scope, which shares the token.
     pub(crate) fn open_client(&self) -> Result<Client> {
-        let options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
+        let mut options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
+        let listed_addresses = lock(&self.listed_addresses).clone();
+        options.endpoints.extend(listed_addresses.into_iter().filter(|address| !self.options.endpoints.contains(address)));
         Ok(Client::open_in(self.scope.clone(), self.check.clone(), options, self.auth_state()?)?)
     }
 
@@ -203,7 +217,9 @@ impl Connector {
     }
 
     pub(in crate::admin) fn search(&self) -> Search<'_> {
-        Search::new(&self.scope, &self.options, &self.check)
+        let mut search = Search::new(&self.scope, &self.options, &self.check);
+        search.extend(lock(&self.listed_addresses).iter().cloned());
+        search
     }
 
     /// Why a search has found no node.

@@ -23,6 +23,8 @@ impl Admin {
     /// Gathers the measurements of the last `window`, for one namespace or for all. Nodes that do not respond within three seconds are
     /// listed as unreachable. The result is the input of the advisor in `concur-lab`.
     ///
+    /// It is meant to be repeated. From then on, this client also uses the nodes that the cluster lists, if its endpoints fail.
+    ///
     /// # Errors
     ///
     /// Fails if no node responds, or if the cluster is protected and the user is not an operator.
@@ -31,6 +33,9 @@ impl Admin {
         let request = MeasureRequest { window_ms, namespace: namespace.unwrap_or_default().into() };
         // A failed survey does not wait for the listing, which retries until its timeout.
         let (survey, view) = tokio::try_join!(self.survey(&request), async { Ok(self.send(DirectoryRequest::list()).await) })?;
+        if let Ok(view) = &view {
+            self.follow_listing(view).await;
+        }
         Ok(join_rules(survey, view.as_ref().ok()))
     }
 

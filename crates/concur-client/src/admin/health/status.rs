@@ -2,7 +2,10 @@
 //!
 //! One node assesses the cluster's health, in `Admin.Status`, and that report is the result. The client also calls each of the
 //! directory's nodes at its client address. That tests the address, reaches the nodes that the first one cannot, and gets the details of
-//! [`NodeStatus`] that the report lacks. `etcd_fallback/status.rs` has the polling that replaces a missing directory or report.
+//! [`NodeStatus`] that the report lacks. If that node misses a peer to which others are still connected, the client asks those *witnesses*
+//! too, and prefers the assessment of the one that reaches most.
+//!
+//! `etcd_fallback/status.rs` has the polling that replaces a missing directory or report.
 
 use crate::admin::access::tenant::list_at;
 use crate::admin::connection::connector::{Connector, Purpose};
@@ -17,7 +20,7 @@ use crate::directory::{ClusterView, NodeView};
 use crate::error::{Failure, status_failure};
 use crate::etcd_fallback::status::{list_members, poll_members};
 use concur_base::MemberState;
-use concur_directory::health::{self, ReportedFinding, assess_health};
+use concur_directory::health::{self, ReportedFinding, assess_health, witnesses_of};
 use concur_directory::{Placement, Survival};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::problem::Kind as ProblemKind;
@@ -25,9 +28,13 @@ use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, Namespa
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_tls::ConnectCause;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Code;
+
+/// Each witness gathers the reports of all nodes again.
+const WITNESSES_MAX: usize = 6;
 
 /// The status of a cluster.
 #[derive(Debug, Clone)]
@@ -67,6 +74,14 @@ pub struct NodeStatus {
     namespace_errors: Vec<String>,
     /// The primary namespace, if the directory names it. Other nodes only host other namespaces.
     pub(crate) primary_namespace: Option<String>,
+    /// Whether nothing accepted this client's connection at its address, as behind a firewall.
+    is_address_closed: bool,
+}
+
+/// The assessment of a node other than the first, and its listing of the directory.
+struct OtherView {
+    health: admin_pb::StatusResponse,
+    directory: Option<ClusterView>,
 }
 
 impl Admin {
@@ -110,8 +125,10 @@ impl Admin {
 
         let addresses = status.addresses_beyond_partition(self.connector.endpoints());
         let addresses = addresses.into_iter().filter(|address| *address != connection.endpoint);
-        let other_views = JoinSet::from_iter(addresses.map(|address| fetch_health_at(connector.clone(), address))).join_all().await;
-        status.complete_health(other_views.into_iter().flatten().flat_map(|view| view.nodes).collect());
+        let other_views = JoinSet::from_iter(addresses.map(|address| fetch_view_at(connector.clone(), address))).join_all().await;
+        let mut other_views = Vec::from_iter(other_views.into_iter().flatten());
+        status.adopt_widest_view(&mut other_views);
+        status.complete_health(other_views.into_iter().flat_map(|view| view.health.nodes).collect());
         if status.directory.is_none() {
             status.add_other_voters();
             if has_directory {
@@ -246,12 +263,49 @@ impl ClusterStatus {
         }
     }
 
-    /// The addresses at which this client may reach nodes that the assessing node did not.
-    fn addresses_beyond_partition(&self, endpoints: Vec<String>) -> Vec<String> {
+    /// The addresses at which this client may get the reports that the assessing node did not.
+    fn addresses_beyond_partition(&self, endpoints: Vec<String>) -> BTreeSet<String> {
         let silent: Vec<_> = self.health.nodes.iter().filter(|report| !is_reported(report)).map(|report| &report.name).collect();
         let responding = self.nodes.iter().filter(|node| node.is_reachable() && silent.contains(&&node.member_name));
         let is_unlisted = |endpoint: &String| !silent.is_empty() && self.nodes.iter().all(|node| node.endpoint != *endpoint);
-        responding.map(|node| node.endpoint.clone()).chain(endpoints.into_iter().filter(is_unlisted)).collect()
+        let listed = responding.chain(self.witnesses()).map(|node| node.endpoint.clone());
+        listed.chain(endpoints.into_iter().filter(is_unlisted)).collect()
+    }
+
+    /// Some responding nodes that are connected to a node that neither this client nor the assessing node reaches.
+    fn witnesses(&self) -> Vec<&NodeStatus> {
+        let responding = |name: &String| self.nodes.iter().find(|node| node.member_name == *name && node.is_reachable());
+        let missing = self.health.nodes.iter().filter(|report| responding(&report.name).is_none());
+        let names = BTreeSet::from_iter(missing.flat_map(|report| witnesses_of(report, &self.health.nodes)).map(|report| &report.name));
+        let witnesses = names.into_iter().filter_map(responding);
+
+        // The nodes of a region usually share their links, so each region gets a turn first.
+        let mut regions = BTreeSet::new();
+        let (firsts, others): (Vec<_>, Vec<_>) = witnesses.partition(|node| regions.insert(node.region.clone()));
+        firsts.into_iter().chain(others).take(WITNESSES_MAX).collect()
+    }
+
+    /// Replaces the assessment with a later one that has all its reports, and as many more as possible. Unlike a merge of reports, that
+    /// also corrects what the first node has concluded from its own connections and its own copy of the directory.
+    fn adopt_widest_view(&mut self, views: &mut Vec<OtherView>) {
+        let own_names = reported_names(&self.health);
+        let is_superset = |view: &OtherView| !own_names.is_empty() && reported_names(&view.health).is_superset(&own_names);
+        let supersets = views.iter().enumerate().filter(|(_, view)| is_superset(view));
+        let Some((index, _)) = supersets.max_by_key(|(_, view)| reported_names(&view.health).len()) else { return };
+
+        let OtherView { health, directory } = views.swap_remove(index);
+        let first_health = std::mem::replace(&mut self.health, health);
+        if self.directory.is_some() && directory.is_some() {
+            self.directory = directory;
+        }
+
+        // A node that the first one could not dial keeps that warning.
+        for peer_view in first_health.nodes.iter().filter(|report| !is_reported(report)) {
+            if let Some(report) = self.health.nodes.iter_mut().find(|report| report.name == peer_view.name && is_reported(report)) {
+                *report = keep_peer_failure(peer_view, std::mem::take(report));
+            }
+        }
+        assess_health(&mut self.health, self.directory.as_ref());
     }
 
     /// Assesses the members' own reports, which are all that a tenant gets. A member that another one hears is not silent.
@@ -299,7 +353,9 @@ impl ClusterStatus {
         let (endpoints, mut indirect) = (connector.endpoints(), Vec::new());
         for node in &mut self.nodes {
             let Some(report) = self.health.nodes.iter().find(|report| report.name == node.member_name) else { continue };
-            if !node.is_reachable() && is_reported(report) && !endpoints.contains(&node.endpoint) {
+            let has_reason = |cause| !is_reported(report) && report.findings.iter().any(|reason| reason.known_cause() == Some(cause));
+            let only_dials_out = node.is_address_closed && has_reason(health::Cause::ReportMissing);
+            if !node.is_reachable() && (is_reported(report) || only_dials_out) && !endpoints.contains(&node.endpoint) {
                 node.fill_from_report(report);
                 indirect.push(node.name.clone());
             }
@@ -308,6 +364,7 @@ impl ClusterStatus {
 
             if let Err(reason) = &node.etcd_status
                 && report.health() != NodeHealth::Unreachable
+                && !has_reason(health::Cause::NodeCutOff)
             {
                 let message = format!("it is connected to its peers, but does not serve this client: {reason}");
                 let finding = health::Finding::new(health::Cause::EndpointUnreachable, message).at_node(&report.name);
@@ -406,6 +463,7 @@ impl NodeStatus {
             etcd_status,
             native_status: native,
             primary_namespace: None,
+            is_address_closed: false,
         }
     }
 
@@ -484,6 +542,10 @@ fn is_reported(report: &admin_pb::NodeStatus) -> bool {
     matches!(report.health(), NodeHealth::Healthy | NodeHealth::Degraded)
 }
 
+fn reported_names(health: &admin_pb::StatusResponse) -> BTreeSet<String> {
+    health.nodes.iter().filter(|report| is_reported(report)).map(|report| report.name.clone()).collect()
+}
+
 /// A node's own report, with the warning that its peer cannot connect to it. An expired certificate says that already.
 fn keep_peer_failure(peer_view: &admin_pb::NodeStatus, mut report: admin_pb::NodeStatus) -> admin_pb::NodeStatus {
     use health::Cause::{CertificateExpired, ReportMissing, TlsFailed};
@@ -521,8 +583,10 @@ fn to_group_status(replica: &admin_pb::ReplicaStatus) -> GroupStatus {
     }
 }
 
-async fn fetch_health_at(connector: Connector, address: String) -> Option<admin_pb::StatusResponse> {
-    fetch_health(&connector.connect_to(&address).await.ok()?).await
+async fn fetch_view_at(connector: Connector, address: String) -> Option<OtherView> {
+    let connection = connector.connect_to(&address).await.ok()?;
+    let (health, directory) = tokio::join!(fetch_health(&connection), list_at(&connection));
+    Some(OtherView { health: health?, directory: directory.ok().filter(|view| view.has_directory) })
 }
 
 /// `None` if the server lacks the call, the user is not an operator, or the call fails.
@@ -553,12 +617,15 @@ fn probe_nodes(connector: &Connector, cluster: &ClusterView) -> Vec<JoinHandle<N
 /// Fetches the status of a node of the directory. Unless it serves the etcd API, its native status stands in for that API's.
 async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespace: Option<String>) -> NodeStatus {
     let connector = connector.with_status_timeout();
-    let fetch = async || {
+    let mut connect_cause = None;
+    let fetch = async {
         if node.client.is_empty() {
             return Err(Failure::from("it has no client address"));
         }
         let address = connector.check.address_of(&node.name, &node.client);
-        let connection = connector.connect_to(&address).await.map_err(Error::into_failure)?;
+        let connection = connector.connect_to(&address).await;
+        connect_cause = connection.as_ref().err().and_then(Error::connect_cause);
+        let connection = connection.map_err(Error::into_failure)?;
         let native = match connection.native_status().await {
             Ok(reply) if reply.name != node.name => return Err(format!("{} responds at its address", reply.name).into()),
             Ok(reply) => reply,
@@ -573,7 +640,7 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
         };
         Ok((fetch_etcd_status(&connection).await.unwrap_or_else(|_| derive_etcd_status(&native, group)), Some(native)))
     };
-    let (etcd_status, native) = match fetch().await {
+    let (etcd_status, native) = match fetch.await {
         Ok((etcd_status, native)) => (Ok(etcd_status), native),
         Err(error) => (Err(error), None),
     };
@@ -584,7 +651,8 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
     let status = NodeStatus::new(&node.name, node.client, etcd_status, native, &member_ids);
     let (id, name) = own_entry.unwrap_or((status.id, node.name.clone()));
     let health = if status.is_reachable() && status.native_status.is_none() { NodeHealth::Unknown } else { status.health };
-    NodeStatus { id, name, region: node.region, health, member_name: node.name, primary_namespace, ..status }
+    let is_address_closed = matches!(connect_cause, Some(ConnectCause::Timeout | ConnectCause::Refused | ConnectCause::Other));
+    NodeStatus { id, name, region: node.region, health, member_name: node.name, primary_namespace, is_address_closed, ..status }
 }
 
 /// Fetches the status of a member's replica of one namespace.

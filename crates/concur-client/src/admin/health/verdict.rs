@@ -5,7 +5,7 @@
 use crate::admin::keyspace::shard_messages::fold_shard_messages;
 use concur_base::helpers::pluralise;
 use concur_directory::DIRECTORY_NAME;
-use concur_directory::health::{Cause, ReportedFinding};
+use concur_directory::health::{Cause, ReportedFinding, is_stopped};
 use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeHealth, StatusResponse};
 use std::fmt;
 
@@ -33,6 +33,16 @@ pub struct Issue {
     pub next_step: Option<String>,
     /// Whether it lists the nodes that the headline counts.
     is_absence: bool,
+}
+
+/// What is known of all absent nodes.
+#[derive(Clone, Copy)]
+enum Absence {
+    Down,
+    /// Some are silent, and may be running.
+    Unreachable,
+    /// Some run, but take no part.
+    OutOfService,
 }
 
 impl Verdict {
@@ -85,17 +95,33 @@ impl fmt::Display for Verdict {
     }
 }
 
+impl Absence {
+    fn of(health: &StatusResponse, absences: &[&Finding]) -> Self {
+        let has_stopped = |absence: &&Finding| health.nodes.iter().any(|report| report.name == absence.node && is_stopped(report));
+        if absences.iter().any(|absence| absence.known_cause() != Some(Cause::NodeUnreachable)) {
+            Self::OutOfService
+        } else if absences.iter().all(has_stopped) {
+            Self::Down
+        } else {
+            Self::Unreachable
+        }
+    }
+}
+
 fn headline(health: &StatusResponse, absences: &[&Finding], node_count: usize) -> String {
-    let nodes = describe_nodes(absences, node_count);
+    let absence = Absence::of(health, absences);
+    let nodes = describe_nodes(absence, absences.len(), node_count);
     let has_absence = !absences.is_empty();
     if let Some(outage) = describe_outage(health) {
-        let explains_outage = |absence: &&Finding| {
-            health.findings.iter().any(|finding| has_cause(finding, Cause::is_outage) && explains(health, absence, finding))
+        let explains_outage = |cause: &&Finding| {
+            health.findings.iter().any(|finding| has_cause(finding, Cause::is_outage) && explains(health, cause, finding))
         };
-        let conjunction = match absences {
-            [] => "but",
-            _ if absences.iter().any(explains_outage) => "so",
-            _ => "and",
+        let conjunction = match absence {
+            _ if !has_absence => "but",
+            _ if !absences.iter().any(explains_outage) => "and",
+            // They may have a quorum beyond a partition.
+            Absence::Unreachable => "so, as far as the others can tell,",
+            Absence::Down | Absence::OutOfService => "so",
         };
         return format!("UNAVAILABLE: {nodes}, {conjunction} {outage}.");
     }
@@ -117,10 +143,13 @@ fn headline(health: &StatusResponse, absences: &[&Finding], node_count: usize) -
     }
 }
 
-fn describe_nodes(absences: &[&Finding], node_count: usize) -> String {
-    let are_all_down = absences.iter().all(|finding| finding.known_cause() == Some(Cause::NodeUnreachable));
-    let state = if are_all_down { "down" } else { "out of service" };
-    match (absences.len(), node_count) {
+fn describe_nodes(absence: Absence, absent_count: usize, node_count: usize) -> String {
+    let state = match absence {
+        Absence::Down => "down",
+        Absence::Unreachable => "unreachable",
+        Absence::OutOfService => "out of service",
+    };
+    match (absent_count, node_count) {
         (0, 1) => "the node is up".into(),
         (0, _) => format!("all {node_count} nodes are up"),
         (1, _) => format!("1 of {} is {state}", pluralise(node_count, "node")),
@@ -324,7 +353,7 @@ fn is_destructive(finding: &Finding) -> bool {
 mod tests {
     use super::*;
     use concur_directory::health::{self, Remedy};
-    use concur_proto::concur::admin::v1::NamespaceStatus;
+    use concur_proto::concur::admin::v1::{NamespaceStatus, NodeStatus};
 
     #[test]
     fn only_an_absent_voter_explains_an_outage() {
@@ -334,13 +363,30 @@ mod tests {
             let findings = vec![outage.into(), absence.with_remedy(Remedy::destructive("it is lost", &["recover"])).into()];
             let mut orders = NamespaceStatus { name: "orders".into(), voters: vec!["n1".into()], ..Default::default() };
             orders.set_health(NamespaceHealth::NoQuorum);
-            Verdict::of(&StatusResponse { findings, namespaces: vec![orders], ..Default::default() }, 5)
+            let reason = health::Finding::new(Cause::NodeUnreachable, "connection refused");
+            let report = NodeStatus { name: node.into(), findings: vec![reason.into()], ..Default::default() };
+            Verdict::of(&StatusResponse { findings, namespaces: vec![orders], nodes: vec![report], ..Default::default() }, 5)
         };
 
         assert_eq!(verdict_without("n1").headline, "UNAVAILABLE: 1 of 5 nodes is down, so the namespace orders has no quorum.");
         assert_eq!(verdict_without("n1").issues.len(), 1);
         assert_eq!(verdict_without("n5").headline, "UNAVAILABLE: 1 of 5 nodes is down, and the namespace orders has no quorum.");
         assert_eq!(verdict_without("n5").issues[1].lines, ["critical: orders has lost a copy"]);
+    }
+
+    #[test]
+    fn silent_node_is_not_called_down() {
+        let outage = health::Finding::new(Cause::NoQuorum, "orders has no quorum").in_namespace("orders");
+        let silence = health::Finding::new(Cause::NodeUnreachable, "no response").at_node("n1").with_advice("repair the network");
+        let report = NodeStatus { name: "n1".into(), findings: vec![silence.clone().into()], ..Default::default() };
+        let mut orders = NamespaceStatus { name: "orders".into(), voters: vec!["n1".into()], ..Default::default() };
+        orders.set_health(NamespaceHealth::NoQuorum);
+        let findings = vec![outage.into(), silence.into()];
+
+        let verdict = Verdict::of(&StatusResponse { findings, namespaces: vec![orders], nodes: vec![report], ..Default::default() }, 3);
+
+        let expected = "UNAVAILABLE: 1 of 3 nodes is unreachable, so, as far as the others can tell, the namespace orders has no quorum.";
+        assert_eq!(verdict.headline, expected);
     }
 
     #[test]

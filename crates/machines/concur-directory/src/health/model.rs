@@ -11,6 +11,7 @@ mod namespaces;
 mod node_stop;
 mod nodes;
 mod placement;
+mod reach;
 mod region_loss;
 mod reports;
 mod restores;
@@ -23,6 +24,7 @@ pub use legacy::classify_warnings;
 pub use namespaces::{open_cluster_warning, open_namespace_warning, stalled_move};
 pub use node_stop::{QuorumLoss, quorum_losses};
 pub use placement::{PlacementSurvey, unchecked_protections};
+pub use reach::{is_stopped, witnesses_of};
 pub use reports::ReportedFinding;
 pub use restores::restore_findings;
 
@@ -34,6 +36,7 @@ use std::cmp::Reverse;
 /// primary one, and the voters of those that no node has reported.
 pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView>) {
     status.nodes.iter_mut().for_each(legacy::classify_texts);
+    reach::recognise_partitions(&mut status.nodes);
 
     // These findings need the whole directory, and not only its view. A client therefore keeps those of the node.
     let mut restores = std::mem::take(&mut status.findings);

@@ -196,6 +196,9 @@ impl<'a> Waits<'a> {
             _ if !directory.allows_node(&namespace.spec.regions, name) => format!("{name} is outside its rule, and gets no data"),
             _ if self.reply.availability.out_of_space.contains(name) => full_disk_reason(name),
             Some(member) if member.role.votes() => format!("its leader has not given up the lost disk of {name} yet"),
+            Some(_) if configuration.arbiter.is_some() && namespace.target.is_none() => {
+                format!("{name} votes again once it has kept up for a while")
+            }
             Some(_) => format!("{name} is catching up"),
             None if configuration.level > self.reply.directory_members.level => {
                 format!("{name} is added once it is known to support feature level {}", configuration.level)

@@ -42,6 +42,7 @@ impl Snapshot {
     fn stop(&mut self, index: usize) {
         self.status.nodes[index].set_health(NodeHealth::Unreachable);
         self.status.nodes[index].replicas.clear();
+        self.status.nodes[index].findings.push(Finding::new(Cause::NodeUnreachable, "connection refused").into());
     }
 
     fn orders_at(&mut self, index: usize) -> &mut ReplicaStatus {

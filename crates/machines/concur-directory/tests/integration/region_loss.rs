@@ -3,9 +3,9 @@
 use crate::model::{ExecuteChecked, Model, names};
 use crate::recovery::survey;
 use crate::tie_break::{ask, recover, report_change, requests, start};
-use concur_directory::health::{PlacementSurvey, ReportedFinding, assess_health, unchecked_protections};
+use concur_directory::health::{Cause, Finding, PlacementSurvey, ReportedFinding, assess_health, unchecked_protections};
 use concur_directory::recovery::{QuorumState, RecoveryPlan, plan_recovery};
-use concur_directory::{Command, DIRECTORY_NAME, DirectoryRequest, GEOGRAPHY_LEVEL, NamespaceUpdate, Placement, Survival};
+use concur_directory::{Command, DIRECTORY_NAME, DirectoryRequest, GEOGRAPHY_LEVEL, Goal, NamespaceUpdate, Placement, Progress, Survival};
 use concur_peers::Change;
 use concur_proto::concur::admin::v1::{NamespaceHealth, NodeHealth, NodeStatus, ReplicaStatus, StatusResponse};
 
@@ -22,6 +22,7 @@ fn status_with_cuts(model: &mut Model, down: &[&str], cuts: &[(&str, &str)]) -> 
     let report = |name: &String| {
         let mut node = NodeStatus { name: name.clone(), health: NodeHealth::Unreachable.into(), ..Default::default() };
         if down.contains(&name.as_str()) {
+            node.findings.push(Finding::new(Cause::NodeUnreachable, "connection refused").into());
             return node;
         }
         node.set_health(NodeHealth::Healthy);
@@ -135,8 +136,81 @@ fn lost_region_is_one_finding_that_needs_no_recovery() {
     assert_eq!(health_of_orders(&serving), NamespaceHealth::Available);
     assert!(!suggests_recovery(&serving));
 
-    assert_finding(&status(&mut model, &[]), "tie_break_unready", "n2 votes only once it has caught up");
     assert!(suggests_recovery(&status(&mut model, &["n1", "n2", "n3"])));
+}
+
+/// The east has taken over, and n2 has lost its vote.
+fn after_takeover() -> Model {
+    let (mut model, id) = start();
+    let [east, west] = requests(&model, id);
+    assert!(ask(&mut model, id, &east));
+    report_change(&mut model, id, &Change::Rebuild { id: west.pair[0].id });
+    model
+}
+
+#[test]
+fn held_down_voter_leaves_new_writes_in_one_region() {
+    let mut model = after_takeover();
+    let status = status(&mut model, &[]);
+
+    let texts = Vec::from_iter(status.findings.iter().map(ReportedFinding::text));
+    let expected = "new writes are only certain to be in east, because n2 does not vote yet; this ends by itself once west has kept up for \
+                    a while. Until then, do not take east down";
+    assert_eq!(texts, [expected]);
+    assert_eq!(Goal::Settled.progress(&model.view()), Progress::Done);
+}
+
+#[test]
+fn lost_region_names_every_namespace_that_one_more_failure_stops() {
+    let mut model = after_takeover();
+    model.create("carts", |new| new.members = names(&["n0", "n2", "n4"])).unwrap();
+    model.create("local", |new| new.members = names(&["n0", "n1", "n4"])).unwrap();
+
+    let status = status(&mut model, &WEST);
+
+    let advice = status.findings.iter().find(|finding| finding.node == "n2").unwrap().text();
+    assert!(advice.contains("one more failure could stop carts, ") && advice.ends_with("orders"), "{advice}");
+    assert!(!advice.contains("local"), "{advice}");
+}
+
+#[test]
+fn pair_that_is_cut_apart_protects_nothing() {
+    let (mut model, _) = start();
+    let status = status_with_cuts(&mut model, &[], &[("n2", "n3")]);
+    assert_finding(&status, "tie_break_unready", "n2 and n3 do not reach each other, and could not take over from east");
+}
+
+#[test]
+fn survivors_of_a_region_must_reach_each_other() {
+    let mut model = placed(&["london", "paris", "frankfurt"], 3, Survival::Region);
+    assert_eq!(status(&mut model, &[]).findings, []);
+
+    let status = status_with_cuts(&mut model, &[], &[("n0", "n1")]);
+    assert_finding(&status, "tolerance_unmet", "the loss of frankfurt could stop it now, because n0 and n1 do not reach each other");
+}
+
+#[test]
+fn region_that_the_third_site_hears_is_neither_down_nor_without_a_quorum() {
+    let mut model = after_takeover();
+    let mut status = status(&mut model, &["n0", "n1"]);
+    assert!(suggests_recovery(&status));
+
+    let all_nodes = names(&["n0", "n1", "n2", "n3", "n4"]);
+    for report in &mut status.nodes[2..] {
+        let disconnected = if report.name == "n4" { Vec::new() } else { names(&["n0", "n1"]) };
+        report.replicas.push(ReplicaStatus {
+            namespace: DIRECTORY_NAME.into(),
+            voters: all_nodes.clone(),
+            disconnected,
+            ..Default::default()
+        });
+    }
+    assess_health(&mut status, Some(&model.view()));
+
+    assert_eq!(health_of_orders(&status), NamespaceHealth::Unknown);
+    assert!(!suggests_recovery(&status), "{:#?}", status.findings);
+    let finding = status.findings.iter().find(|finding| finding.node == "n0").unwrap();
+    assert_eq!(finding.message, "it is connected to n4, but cut off from n2, n3");
 }
 
 #[test]
@@ -154,7 +228,7 @@ fn warning_that_a_lost_region_replaced_returns_with_the_reports_of_that_region()
     assess_health(&mut completed, Some(&model.view()));
     assess_health(&mut without_listing, None);
 
-    assert_finding(&completed, "tie_break_unready", "did not reach all its voters");
+    assert_finding(&completed, "region_lost", "new writes are only certain to be in east");
     assert_finding(&without_listing, "region_lost", "it serves from east");
 }
 
@@ -280,7 +354,7 @@ fn lost_region_whose_node_is_being_removed_needs_an_operator() {
     let [east, west] = requests(&model, id);
     assert!(ask(&mut model, id, &east));
     report_change(&mut model, id, &Change::Rebuild { id: west.pair[0].id });
-    let reassures = |status: &StatusResponse| status.findings.iter().any(|finding| finding.text().contains("nothing needs to be done"));
+    let reassures = |status: &StatusResponse| status.findings.iter().any(|finding| finding.text().contains("catches up by itself"));
     assert!(reassures(&status(&mut model, &WEST)));
 
     model.send(DirectoryRequest::remove_node("n2", true)).unwrap();

@@ -35,7 +35,7 @@ use super::write_behind::WriteBehindQueue;
 use crate::data_dir::metadata_files::clear_last_alive;
 use crate::directory::is_created_by_directory;
 use crate::error::NodeError;
-use crate::ids::{is_directory_id, may_sleep};
+use crate::ids::is_directory_id;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
 use crate::random::random;
 use bytes::Bytes;
@@ -259,9 +259,9 @@ impl Host {
         has_events
     }
 
-    /// Sends this node's pulse if one of its groups can sleep, and reports a change of the responsive nodes.
+    /// Sends this node's pulse unless it runs only the primary namespace, and reports a change of the responsive nodes.
     fn exchange_pulses(&mut self) {
-        if self.pulses.tick() && self.groups.keys().any(|&id| may_sleep(id, self.resources.primary_group)) {
+        if self.pulses.tick() && self.groups.keys().any(|id| !id.is_related_to(self.resources.primary_group)) {
             for to in self.connected_nodes.clone() {
                 self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE).into() });
             }

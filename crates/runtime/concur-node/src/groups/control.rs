@@ -90,6 +90,8 @@ pub(crate) enum GroupSource {
 pub(crate) struct NodeSnapshot {
     pub(crate) groups: BTreeMap<GroupId, LocalGroup>,
     pub(crate) connected_nodes: BTreeSet<u64>,
+    /// The connected nodes whose pulse has arrived within an election timeout. A frozen node stays connected for longer.
+    pub(crate) responsive_nodes: BTreeSet<u64>,
     /// The incarnation of the disk with which each peer last connected.
     pub(crate) peer_incarnations: BTreeMap<u64, u64>,
     /// The region that each peer last announced.

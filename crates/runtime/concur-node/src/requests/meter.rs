@@ -9,6 +9,9 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+/// A client that cancels a request sooner than this has changed its mind. After this time, it has given up.
+const PATIENCE_MIN: Duration = Duration::from_millis(100);
+
 tokio::task_local! {
     static CURRENT_RECORD: SharedRecord;
 }
@@ -23,6 +26,12 @@ pub struct RequestMeter<'a> {
     record: Option<SharedRecord>,
     is_finished: bool,
 }
+
+/// A read or a write that waits for its group. If it is dropped before its [`end`](Self::end), the request counts as failed, because
+/// a client's own timeout usually passes just before the member's.
+#[derive(Debug)]
+#[must_use]
+pub struct PendingRequest<'a>(&'a RequestMeter<'a>);
 
 #[derive(Debug, Clone, Copy)]
 enum Timing {
@@ -79,6 +88,12 @@ impl<'a> RequestMeter<'a> {
             Some(record) => CURRENT_RECORD.sync_scope(record.clone(), || handler.as_mut().poll(cx)),
             None => handler.as_mut().poll(cx),
         })
+    }
+
+    /// Begins the wait of a read or a write.
+    #[inline]
+    pub fn begin_wait(&self) -> PendingRequest<'_> {
+        PendingRequest(self)
     }
 
     /// Counts a successful write in the measurements. Returns its latency if the caller must observe its key as a sample.
@@ -153,6 +168,23 @@ impl Drop for RequestMeter<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             self.finish(|record| record.outcome = if record.is_write { Outcome::Unknown } else { Outcome::Failed("cancelled".into()) });
+        }
+    }
+}
+
+impl PendingRequest<'_> {
+    /// Ends the wait. The caller counts the result.
+    #[inline]
+    pub fn end(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        let (time, latency) = self.0.time_and_latency();
+        if latency >= PATIENCE_MIN && !self.0.call.may_wait {
+            self.0.log.recorder.lock().record_failure(time);
         }
     }
 }

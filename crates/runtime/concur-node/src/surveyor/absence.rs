@@ -30,16 +30,29 @@ impl Surveyor {
         }
     }
 
-    /// Why a peer that has a link to this node accepts no new connection, if TLS or DNS is the cause.
-    pub(super) async fn explain_reconnect_failure(&self, address: &str) -> Option<Finding> {
+    /// Why a peer that has a link to this node accepts no new connection, if the cause is known.
+    pub(super) async fn explain_reconnect_failure(&self, id: u64, address: &str) -> Option<Finding> {
         let failure = concur_tls::diagnose(&self.directory.0.node.config.dialer, address).await?;
         let advice = match failure.cause {
             ConnectCause::Dns => "repair DNS",
             cause if cause.is_tls() => TLS_ADVICE,
-            _ => return None,
+            _ => return self.explain_one_way_link(id).await,
         };
         let message = format!("{} is connected to it, but could not reconnect: {failure}", self.directory.node_name());
         Some(Finding::new(Cause::ReportMissing, message).with_advice(advice))
+    }
+
+    /// The warning for a peer that cannot be dialled, if its pulses show that it runs. It may be behind a firewall.
+    pub(super) async fn explain_one_way_link(&self, id: u64) -> Option<Finding> {
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        if !snapshot.responsive_nodes.contains(&id) {
+            return None;
+        }
+        let message = format!("it is running and connected, but {} cannot dial it", self.directory.node_name());
+        Some(
+            Finding::new(Cause::ReportMissing, message)
+                .with_advice("unless it is meant only to dial out, check its peer address and its firewall"),
+        )
     }
 
     /// The warning for a peer that this node reaches only at a remembered address.

@@ -98,12 +98,14 @@ impl Surveyor {
                 return report;
             }
             // A handshake has the same timeout.
-            Ok(None) if tokio::time::Instant::now() >= deadline => (NodeHealth::Unreachable, Some(explain_silence(&address))),
-            Ok(None) if snapshot.connected_nodes.contains(&id) => {
-                (NodeHealth::Unknown, timeout_at(deadline, self.explain_reconnect_failure(&address)).await.ok().flatten())
-            }
-            Ok(None) => (NodeHealth::Unreachable, timeout_at(deadline, self.explain_absence(&name, &address)).await.ok()),
-            Err(_) => (NodeHealth::Unreachable, Some(explain_silence(&address))),
+            Ok(None) if tokio::time::Instant::now() < deadline => match snapshot.connected_nodes.contains(&id) {
+                true => (NodeHealth::Unknown, timeout_at(deadline, self.explain_reconnect_failure(id, &address)).await.ok().flatten()),
+                false => (NodeHealth::Unreachable, timeout_at(deadline, self.explain_absence(&name, &address)).await.ok()),
+            },
+            Ok(None) | Err(_) => match self.explain_one_way_link(id).await {
+                Some(reason) => (NodeHealth::Unknown, Some(reason)),
+                None => (NodeHealth::Unreachable, Some(explain_silence(&address))),
+            },
         };
         NodeStatus { name, region, health: health as i32, findings: Vec::from_iter(reason.map(Into::into)), ..Default::default() }
     }

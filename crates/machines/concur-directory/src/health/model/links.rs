@@ -30,13 +30,13 @@ impl<'a> BrokenLinks<'a> {
         nodes.iter().find_map(|&node| Some([node, *nodes.iter().find(|peer| self.is_broken(node, peer))?]))
     }
 
+    pub(super) fn is_broken(&self, first: &str, second: &str) -> bool {
+        self.0.contains(&(first, second)) || self.0.contains(&(second, first))
+    }
+
     fn has_connected_subset(&self, nodes: &[&str], size: usize) -> bool {
         let Some((first, others)) = nodes.split_first().filter(|_| (1..=nodes.len()).contains(&size)) else { return size == 0 };
         let neighbours = Vec::from_iter(others.iter().copied().filter(|other| !self.is_broken(first, other)));
         self.has_connected_subset(&neighbours, size - 1) || self.has_connected_subset(others, size)
-    }
-
-    fn is_broken(&self, first: &str, second: &str) -> bool {
-        self.0.contains(&(first, second)) || self.0.contains(&(second, first))
     }
 }

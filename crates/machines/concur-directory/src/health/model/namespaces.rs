@@ -2,7 +2,7 @@
 
 use super::legacy::{to_problem, unreachable_voter};
 use super::links::BrokenLinks;
-use super::region_loss::{RegionLoss, awaited_pair};
+use super::region_loss::{RegionLoss, awaited_pair, pending_failback};
 use super::reports::{ReportedFinding, has_cause};
 use crate::health::alarms::DIVERGED_ALARM;
 use crate::health::finding::{Cause, Finding, Remedy};
@@ -235,11 +235,24 @@ impl Assessment<'_> {
             Some(outage) if self.directory.is_some_and(|directory| directory.succession(&self.namespace.name).is_some()) => {
                 Finding::new(Cause::BeingReplaced, &outage.message).with_remedy(Remedy::command(&["recover"]).only_if("that does not end"))
             }
+            _ if self.may_serve_beyond_reach() => return,
             None if !(are_all_silent || has_voter_report || directory.is_some()) => return,
             _ => self.explain_quorum_loss(),
         };
         self.add(finding);
         self.namespace.set_health(NamespaceHealth::NoQuorum);
+    }
+
+    /// Whether the voters that run beyond a partition, and have sent no report, could be a quorum.
+    fn may_serve_beyond_reach(&self) -> bool {
+        let is_beyond_reach = |name: &String| {
+            let report = self.nodes.iter().find(|node| node.name == *name);
+            report.is_some_and(|node| node.health() == NodeHealth::Unknown && has_cause(&node.findings, Cause::NodeCutOff))
+        };
+        let voter_count = self.namespace.voters.len();
+        let unseen_count = self.namespace.voters.iter().filter(|name| is_beyond_reach(name)).count();
+        let may_break_tie = self.listed.is_some_and(|listed| listed.has_arbiter);
+        2 * unseen_count > voter_count || (may_break_tie && unseen_count >= 2)
     }
 
     /// The loss of one of its two regions, if the other one serves or is about to.
@@ -333,7 +346,8 @@ impl Assessment<'_> {
         let Some(listed) = self.listed else { return };
         if self.lost_region.is_none()
             && self.has_serving_voter()
-            && let Some(finding) = self.directory.and_then(|view| awaited_pair(view, listed, |name| self.is_silent(name)))
+            && let Some(view) = self.directory
+            && let Some(finding) = awaited_pair(view, listed, |name| self.is_silent(name)).or_else(|| pending_failback(view, listed))
         {
             self.add(finding);
         }

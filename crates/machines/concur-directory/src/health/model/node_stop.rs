@@ -4,6 +4,7 @@
 
 use super::links::BrokenLinks;
 use super::namespaces::{is_current, is_intact, is_serving};
+use super::reach::is_stopped;
 use super::reports::ReportedFinding;
 use crate::health::finding::Cause;
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceView, NodeView};
@@ -157,7 +158,10 @@ impl<'a> Group<'a> {
     /// Why a member would not help to form a quorum now.
     fn fault_of(&self, name: &str) -> Option<&'static str> {
         let report = self.status.nodes.iter().find(|report| report.name == name);
-        let Some(report) = report.filter(|report| report.health() != NodeHealth::Unreachable) else { return Some("is down") };
+        let has_stopped = report.is_some_and(is_stopped);
+        let Some(report) = report.filter(|report| report.health() != NodeHealth::Unreachable) else {
+            return Some(if has_stopped { "is down" } else { "is unreachable" });
+        };
         let mut causes = report.findings.iter().filter_map(ReportedFinding::known_cause);
         if causes.any(|cause| cause.is_storage_fault() || cause == Cause::ThreadStalled) {
             return Some("cannot write");

@@ -3,7 +3,7 @@
 use super::legacy::SCRUB_ERROR_PREFIX;
 use super::reports::{ReportedFinding, has_cause};
 use crate::health::finding::{Cause, Finding, Remedy};
-use crate::{ClusterView, NodeState};
+use crate::{ClusterView, DIRECTORY_NAME, NodeState};
 use concur_base::helpers::pluralise;
 use concur_proto::concur::admin::v1::{self as pb, NamespaceStatus, NodeHealth, NodeStatus, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The causes that explain why a node is cut off, and have a better remedy.
 const EXCLUSIONS: [Cause; 6] =
     [Cause::DiskSlow, Cause::ThreadStalled, Cause::DiskRejected, Cause::DiskLost, Cause::NodeSuperseded, Cause::OtherHistory];
+
+/// The names of namespaces in one sentence.
+const NAMES_MAX: usize = 3;
 
 /// Adds each node's findings, and sets its health. `cut_off_replicas` has the namespaces that serve without each node, and
 /// `lost_regions` the regions without which namespaces continue by a tie-break.
@@ -21,7 +24,8 @@ pub(super) fn assess(
     directory: Option<&ClusterView>,
 ) {
     let members = member_names(status, directory);
-    let dispensable_nodes = directory.map(|directory| dispensable_nodes(status, lost_regions, directory)).unwrap_or_default();
+    let returning_nodes = directory.map(|directory| returning_nodes(status, lost_regions, directory)).unwrap_or_default();
+    let return_advice = if returning_nodes.is_empty() { String::new() } else { describe_return(status) };
     for node in &mut status.nodes {
         add_scrub_error(node, directory);
         let mut findings = node.findings.clone();
@@ -29,13 +33,14 @@ pub(super) fn assess(
             // The report of such a node has only the reason that its peer has found.
             let reason = findings.extract_if(.., |finding| finding.known_cause().is_some_and(Cause::is_absence)).last();
             let is_only_down = reason.as_ref().is_none_or(|reason| reason.known_cause() == Some(Cause::NodeUnreachable));
-            if is_only_down && dispensable_nodes.contains(&node.name) {
-                findings.push(survived_absence(reason).into());
+            if is_only_down && returning_nodes.contains(&node.name) {
+                findings.push(survived_absence(reason).with_advice(&return_advice).into());
             } else if members.contains(&node.name) {
                 findings.push(absence(&node.name, reason, directory));
             }
         }
-        if node.health() == NodeHealth::Unknown && !has_cause(&findings, Cause::ReportMissing) {
+        let is_explained = has_cause(&findings, Cause::ReportMissing) || has_cause(&findings, Cause::NodeCutOff);
+        if node.health() == NodeHealth::Unknown && !is_explained {
             let finding = Finding::new(Cause::ReportMissing, "it is connected, but sends no report on a new connection");
             findings.push(
                 finding.with_advice("check its release, its peer address and DNS record, and the expiry of the peer certificates").into(),
@@ -64,7 +69,7 @@ fn member_names(status: &StatusResponse, directory: Option<&ClusterView>) -> BTr
 }
 
 /// The nodes of the lost regions, unless some namespace has stopped. A region with a node that is being removed will not just return.
-fn dispensable_nodes<'a>(status: &StatusResponse, lost_regions: &BTreeSet<String>, directory: &'a ClusterView) -> BTreeSet<&'a String> {
+fn returning_nodes<'a>(status: &StatusResponse, lost_regions: &BTreeSet<String>, directory: &'a ClusterView) -> BTreeSet<&'a String> {
     if lost_regions.is_empty() || status.findings.iter().any(|finding| finding.known_cause().is_some_and(Cause::is_outage)) {
         return BTreeSet::new();
     }
@@ -78,7 +83,26 @@ fn dispensable_nodes<'a>(status: &StatusResponse, lost_regions: &BTreeSet<String
 
 fn survived_absence(reason: Option<pb::Finding>) -> Finding {
     let message = reason.map_or_else(|| "unreachable".to_owned(), |reason| format!("unreachable ({})", reason.message));
-    Finding::new(Cause::NodeUnreachable, message).with_advice("nothing needs to be done: the region catches up by itself when it returns")
+    Finding::new(Cause::NodeUnreachable, message)
+}
+
+/// The advice for a lost region. It names the namespaces that have lost a voter with it, and have none left to spare.
+fn describe_return(status: &StatusResponse) -> String {
+    let unreachable = status.nodes.iter().filter(|node| node.health() == NodeHealth::Unreachable);
+    let unreachable = BTreeSet::from_iter(unreachable.map(|node| &node.name));
+    let is_at_risk = |namespace: &&NamespaceStatus| {
+        let lost_count = namespace.voters.iter().filter(|voter| unreachable.contains(voter)).count();
+        namespace.name != DIRECTORY_NAME && lost_count > 0 && 2 * (lost_count + 1) >= namespace.voters.len()
+    };
+    let names = Vec::from_iter(status.namespaces.iter().filter(is_at_risk).map(|namespace| namespace.name.as_str()));
+
+    let step = "bring the region back, and it catches up by itself";
+    let at_risk = match names.len() {
+        0 => return step.into(),
+        1..=NAMES_MAX => names.join(", "),
+        count => format!("{} and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX),
+    };
+    format!("{step}. Until then, one more failure could stop {at_risk}")
 }
 
 fn add_scrub_error(node: &mut NodeStatus, directory: Option<&ClusterView>) {

@@ -3,10 +3,12 @@
 //! All are warnings, because the namespace serves. Their messages do not name it, so that a verdict can state each once.
 
 use super::links::BrokenLinks;
+use super::reach::describe_absence;
 use super::region_loss::region_name;
 use super::reports::ReportedFinding;
 use crate::health::finding::{Cause, Finding, Remedy};
 use crate::placement::failure_domains::Tolerance;
+use crate::tie_break::has_plain_majorities;
 use crate::{
     Availability, ClusterView, Directory, FailureDomains, Lifecycle, Namespace, NamespaceState, NodeState, Placement, ProtectionGap,
     Survival, UnmetNeeds,
@@ -18,6 +20,7 @@ use concur_proto::concur::admin::v1::{self as pb, NodeHealth, NodeStatus};
 use std::collections::{BTreeMap, BTreeSet};
 
 const WAIT_ADVICE: &str = "do not take a region down until this warning has ended";
+const LINK_ADVICE: &str = "check their network, peer certificates and logs";
 
 /// What a node knows of where the namespaces are, and of which nodes run.
 #[doc(hidden)]
@@ -47,6 +50,7 @@ impl PlacementSurvey<'_> {
         for (id, namespace) in self.directory.live_namespaces().filter(|(_, namespace)| namespace.lifecycle == Lifecycle::Ready) {
             let needs = unmet_needs.get(&id);
             let unmet_tolerance = needs.and_then(|needs| self.check_tolerance(namespace, needs, &domains));
+            let unmet_tolerance = unmet_tolerance.or_else(|| self.check_survivors(namespace, &domains, &links));
             let survival = match namespace.spec.placement {
                 Placement::Planned { survive: Survival::EitherRegion, .. } => {
                     self.check_tie_break(id, namespace, &domains, &voting_epochs, &links)
@@ -74,11 +78,33 @@ impl PlacementSurvey<'_> {
         Some(Finding::new(Cause::ToleranceUnmet, message).with_remedy(remedy))
     }
 
+    /// Warns if the voters that the loss of a region or a zone leaves would form no quorum, because they do not reach each other.
+    fn check_survivors(&self, namespace: &Namespace, domains: &FailureDomains, links: &BrokenLinks<'_>) -> Option<Finding> {
+        let Placement::Planned { survive: survive @ (Survival::Region | Survival::Zone), .. } = namespace.spec.placement else {
+            return None;
+        };
+        let configuration = &namespace.configuration;
+        if !has_plain_majorities(configuration) {
+            return None;
+        }
+
+        self.voter_labels(configuration).into_iter().find_map(|label| {
+            let is_lost = |other: &str| match survive {
+                Survival::Zone => domains.zone_of(other) == domains.zone_of(label),
+                _ => domains.region_of(other) == domains.region_of(label),
+            };
+            let [first, second] = self.find_split(configuration, is_lost, links)?;
+            let lost = if survive == Survival::Zone { label } else { region_name(domains, label) };
+            let message = format!("the loss of {lost} could stop it now, because {first} and {second} do not reach each other");
+            Some(Finding::new(Cause::ToleranceUnmet, message).with_advice(LINK_ADVICE))
+        })
+    }
+
     /// The namespace that is on every node has no `survive`. Stating its rule, which can only be any region, starts its repair.
     fn describe_primary_tolerance(&self, namespace: &Namespace, needs: &UnmetNeeds, tolerance: Tolerance) -> Finding {
         let message = format!("its nodes are in three or more regions, but its voters survive {tolerance}");
         let order = self.reorder(namespace, &["--any-region"]);
-        let remedy = choose_remedy(needs, order, "start the nodes that are down");
+        let remedy = choose_remedy(needs, order, "start or reconnect the missing nodes");
         Finding::new(Cause::ToleranceUnmet, message).with_remedy(remedy)
     }
 
@@ -133,13 +159,14 @@ impl PlacementSurvey<'_> {
         let is_catching_up = |member: &&Member| matches!(member.role, Role::Promised { .. });
         let (reason, advice) = match gap {
             None | Some(ProtectionGap::DirectoryNeedsRegion(_) | ProtectionGap::PrimaryNeedsRegion(_)) => {
-                self.check_third_site(configuration, domains).or_else(|| self.check_links(configuration, domains, links))?
+                let broken_link = || Some((self.check_links(configuration, domains, links)?, Some(LINK_ADVICE)));
+                self.check_third_site(configuration, domains).or_else(broken_link)?
             }
             Some(ProtectionGap::BeingReplaced) => return None,
             Some(gap @ ProtectionGap::UnsupportedQuorums) => (gap.to_string(), Some("switch it back to such a strategy and quorums")),
-            Some(_) if !down_members.is_empty() => (describe_down(&down_members), None),
+            Some(_) if !down_members.is_empty() => (self.describe_down(&down_members), None),
             Some(gap) => match configuration.members.iter().find(is_catching_up) {
-                Some(member) => (format!("{} votes only once it has caught up", member.name), None),
+                Some(member) => (format!("{} does not vote yet", member.name), None),
                 None => (gap.to_string(), None),
             },
         };
@@ -152,8 +179,6 @@ impl PlacementSurvey<'_> {
     /// count as lost.
     fn check_third_site(&self, configuration: &Configuration, domains: &FailureDomains) -> Option<(String, Option<&'static str>)> {
         let labels = self.voter_labels(configuration);
-        let primary = self.directory.primary_namespace().map(|(_, primary)| (primary.name.as_str(), &primary.configuration));
-        let groups = [("the directory", self.directory_members)].into_iter().chain(primary);
 
         let needs_region = |group: &Configuration, lost_label: &str| {
             let voters = group.members.iter().filter(|member| member.role.votes());
@@ -161,7 +186,7 @@ impl PlacementSurvey<'_> {
             !domains.survives_region(labels, lost_label)
         };
         let find_need = |(name, group)| Some((name, group, *labels.iter().find(|label| needs_region(group, label))?));
-        let (name, group, label) = groups.into_iter().find_map(find_need)?;
+        let (name, group, label) = self.shared_groups().into_iter().find_map(find_need)?;
         let dependency = format!("{name} would lose its quorum with {}", region_name(domains, label));
 
         // The cluster moves the votes of a third site that stays down, so its nodes count even if they no longer vote.
@@ -174,35 +199,55 @@ impl PlacementSurvey<'_> {
         Some(if third_site.is_empty() {
             (format!("no node is at a third site, and {dependency}"), Some("add a node outside its two regions"))
         } else if third_site.iter().all(|node| self.is_down(node)) {
-            (format!("the third site is down ({}), and {dependency}", third_site.join(", ")), None)
+            let state = describe_absence(third_site.iter().copied(), self.reports);
+            (format!("the third site is {state} ({}), and {dependency}", third_site.join(", ")), None)
         } else if !down_voters.is_empty() {
-            (format!("{}, and {dependency}", describe_down(&down_voters)), None)
+            (format!("{}, and {dependency}", self.describe_down(&down_voters)), None)
         } else {
             (dependency, Some("if that lasts, give the primary namespace `voters` in both regions and at the third site"))
         })
     }
 
-    /// Why the voters of the directory that a region's loss leaves would form no quorum although they run, and the advice.
-    fn check_links(
-        &self,
-        configuration: &Configuration,
-        domains: &FailureDomains,
-        links: &BrokenLinks<'_>,
-    ) -> Option<(String, Option<&'static str>)> {
-        let voters = Vec::from_iter(self.directory_members.members.iter().filter(|member| member.role.votes()));
+    /// Why one region could not take over although all its nodes run. Its pair must reach each other and the directory's quorum.
+    fn check_links(&self, configuration: &Configuration, domains: &FailureDomains, links: &BrokenLinks<'_>) -> Option<String> {
         self.voter_labels(configuration).into_iter().find_map(|label| {
-            let is_elsewhere = |voter: &Member| domains.region_of(self.directory.member_label(voter)) != domains.region_of(label);
-            let survivors = voters.iter().filter(|voter| is_elsewhere(voter) && !self.is_down(&voter.name));
-            let survivors = Vec::from_iter(survivors.map(|voter| voter.name.as_str()));
-            if links.leave_majority(&survivors, voters.len()) {
-                return None;
+            let is_lost = |other: &str| domains.region_of(other) == domains.region_of(label);
+            let region = region_name(domains, label);
+
+            let pair = self.surviving_voters(configuration, is_lost);
+            if let Some([first, second]) = links.find_among(&pair) {
+                return Some(format!("{first} and {second} do not reach each other, and could not take over from {region}"));
+            }
+            for (name, group) in self.shared_groups() {
+                if let Some([first, second]) = self.find_split(group, is_lost, links) {
+                    return Some(format!("{first} and {second} do not reach each other, and {name} would lose its quorum with {region}"));
+                }
             }
 
-            let [first, second] = links.find_among(&survivors)?;
-            let region = region_name(domains, label);
-            let reason = format!("{first} and {second} do not reach each other, and the directory would lose its quorum with {region}");
-            Some((reason, Some("check their network, peer certificates and logs")))
+            let arbiters = self.surviving_voters(self.directory_members, is_lost);
+            let isolated = pair.iter().find(|voter| arbiters.iter().all(|arbiter| links.is_broken(voter, arbiter)))?;
+            Some(format!("{isolated} reaches no voter of the directory outside {region}"))
         })
+    }
+
+    /// Two surviving voters whose broken link leaves a group without a connected majority.
+    fn find_split<'g>(&self, group: &'g Configuration, is_lost: impl Fn(&str) -> bool, links: &BrokenLinks<'_>) -> Option<[&'g str; 2]> {
+        let survivors = self.surviving_voters(group, is_lost);
+        let voter_count = group.members.iter().filter(|member| member.role.votes()).count();
+        links.find_among(&survivors).filter(|_| !links.leave_majority(&survivors, voter_count))
+    }
+
+    /// The running voters of a group whose labels are not lost.
+    fn surviving_voters<'g>(&self, group: &'g Configuration, is_lost: impl Fn(&str) -> bool) -> Vec<&'g str> {
+        let voters = group.members.iter().filter(|member| member.role.votes());
+        let survivors = voters.filter(|voter| !is_lost(self.directory.member_label(voter)) && !self.is_down(&voter.name));
+        survivors.map(|voter| voter.name.as_str()).collect()
+    }
+
+    /// The groups that every namespace needs: the directory, which breaks ties, and the primary namespace, which has the users.
+    fn shared_groups(&self) -> Vec<(&str, &Configuration)> {
+        let primary = self.directory.primary_namespace().map(|(_, primary)| (primary.name.as_str(), &primary.configuration));
+        [("the directory", self.directory_members)].into_iter().chain(primary).collect()
     }
 
     /// The command that states one key of a namespace's placement, after which the cluster keeps the namespace right by itself.
@@ -237,8 +282,18 @@ impl PlacementSurvey<'_> {
         self.reports.iter().find(|report| report.name == node)
     }
 
+    /// A report outweighs this node's own lack of a connection.
     fn is_down(&self, node: &str) -> bool {
-        self.availability.unreachable.contains(node) || self.report(node).is_some_and(|report| report.health() == NodeHealth::Unreachable)
+        match self.report(node).map(NodeStatus::health) {
+            Some(NodeHealth::Healthy | NodeHealth::Degraded) => false,
+            Some(NodeHealth::Unreachable) => true,
+            Some(NodeHealth::Unknown) | None => self.availability.unreachable.contains(node),
+        }
+    }
+
+    fn describe_down(&self, nodes: &[&str]) -> String {
+        let verb = if nodes.len() == 1 { "is" } else { "are" };
+        format!("{} {verb} {}", nodes.join(" and "), describe_absence(nodes.iter().copied(), self.reports))
     }
 }
 
@@ -308,8 +363,4 @@ fn choose_remedy(needs: &UnmetNeeds, order: Remedy, advice: &str) -> Remedy {
         return order.described_as(description);
     }
     Remedy::default().described_as(if needs.is_repairable { "the cluster will move it by itself" } else { advice })
-}
-
-fn describe_down(nodes: &[&str]) -> String {
-    format!("{} {} down", nodes.join(" and "), if nodes.len() == 1 { "is" } else { "are" })
 }

@@ -78,6 +78,26 @@ pub(super) fn awaited_pair(view: &ClusterView, namespace: &NamespaceView, is_sil
     Some(Finding::new(Cause::RegionLost, message).with_advice(format!("start {}", awaited.join(", "))))
 }
 
+/// The warning for a namespace that has three voters until a fourth is promoted. The pair is a majority without the other region.
+///
+/// The configuration does not tell whether that learner lacks writes, or only waits for its hold-down period.
+pub(super) fn pending_failback(view: &ClusterView, namespace: &NamespaceView) -> Option<Finding> {
+    let ([first, second, third], [learner]) = (&namespace.voters[..], &namespace.joining[..]) else { return None };
+    if !namespace.spec.placement.survives_either_region() || !namespace.target.is_empty() {
+        return None;
+    }
+    let domains = view.failure_domains();
+    let labels = [first, second, third, learner].map(|name| view.label_of(name));
+    domains.two_regions(labels)?;
+
+    let returning_label = view.label_of(learner);
+    let serving_label = labels.into_iter().find(|label| domains.region_of(label) != domains.region_of(returning_label))?;
+    let [serving, returning] = [serving_label, returning_label].map(|label| region_name(&domains, label));
+    let message = format!("new writes are only certain to be in {serving}, because {learner} does not vote yet");
+    let advice = format!("this ends by itself once {returning} has kept up for a while. Until then, do not take {serving} down");
+    Some(Finding::new(Cause::RegionLost, message).with_advice(advice))
+}
+
 /// The region of a label. A label that is itself a region keeps its spelling.
 pub(super) fn region_name<'a>(domains: &'a FailureDomains, label: &'a str) -> &'a str {
     if domains.is_zone(label) { domains.region_of(label) } else { label }

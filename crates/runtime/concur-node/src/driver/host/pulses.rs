@@ -1,4 +1,4 @@
-//! `Pulses` detects failed nodes for the sleeping groups, which send no heartbeats.
+//! `Pulses` detects failed nodes for the sleeping groups, which send no heartbeats, and for the cluster's status.
 //!
 //! A *pulse* is a frame without a group. The host sends it, so unlike a link's ping it stops when the node's thread or disk hangs. Silence
 //! is counted in ticks, so a node that was paused itself suspects nobody.
