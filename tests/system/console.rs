@@ -130,6 +130,17 @@ fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
 }
 
 #[test]
+fn console_outlives_its_only_endpoint() {
+    let mut cluster = cluster("console-following", 3).with_args(&SHORT_TIMEOUTS).start_all();
+    let console = Console::start(&["--endpoints", cluster.client_address(0)]);
+    cluster.wait_for("the first view", || console.shows("cluster", "3 of 3 nodes up"));
+
+    cluster.kill(0);
+    cluster.wait_for("the loss of a node", || console.shows("cluster", "2 of 3 nodes up"));
+    cluster.wait_for("its namespace", || console.shows("namespaces", "its voter n0: unreachable"));
+}
+
+#[test]
 fn keys_need_the_flag_and_the_role_and_a_removed_operator_gets_nothing() {
     let cluster = cluster("console-keys", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all().with_auth_enabled();
     cluster.cli().run("operator add ann:password --role admin");
