@@ -1,7 +1,7 @@
 //! [`Overview`] joins the nodes' measurements with the directory's listing and the findings of the health model.
 //!
-//! Every state comes from one [`Listing`], so that headings, rows, the map and the verdict agree. The measurements, which arrive more often,
-//! add only figures and leaders.
+//! Every state comes from one [`Listing`], so that headings, rows, the map and the verdict agree. The measurements, which arrive
+//! separately, add only figures and leaders.
 
 use crate::audit::evidence::{join, rule_text};
 use crate::health::status::DIRECTORY_NAME;
@@ -14,7 +14,7 @@ use concur_directory::FailureDomains;
 use concur_directory::health::{Cause, ReportedFinding};
 use concur_measure::ClusterMeasurements;
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
-use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeStatus, StatusResponse};
+use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeHealth, NodeStatus, StatusResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -98,11 +98,15 @@ pub(super) struct Requests {
 
 impl Listing {
     pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
-        let verdict = Verdict::of(health, health.nodes.len());
+        // A node that has left the cluster may still be in a configuration file. Its absence is no finding.
+        let has_finding = |name: &String| health.findings.iter().any(|finding| finding.node == *name);
+        let members = health.nodes.iter().filter(|report| report.health() != NodeHealth::Unreachable || has_finding(&report.name));
+        let nodes = Vec::from_iter(members.map(|report| ListedNode::of(view, report)));
+
         let mut listing = Self {
-            verdict,
+            verdict: Verdict::of(health, nodes.len()),
             findings: health.findings.clone(),
-            nodes: health.nodes.iter().map(|report| ListedNode::of(view, report)).collect(),
+            nodes,
             domains: view.failure_domains(),
             keyspaces: view.keyspaces.clone(),
             ..Self::default()
