@@ -3,6 +3,7 @@
 //! Each rule checks one aspect and reports every problem that it finds, so no finding hides another. The rules inspect only the `System`
 //! value; the disk and the network are checked when a node starts.
 
+mod capacity;
 mod consensus;
 pub(crate) mod explanations;
 pub(crate) mod finding;
@@ -19,6 +20,7 @@ use crate::file::schema::{self, Field};
 use crate::system::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::system::{DURATION_MAX, SHARE_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
+use concur_base::helpers::pluralise;
 use concur_base::{Ordering, QuorumRule, ReplicaId, ReplicaSet, duration_to_string};
 use concur_regions::closest_match;
 use concur_server::ListenerKind;
@@ -46,9 +48,11 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
         check_durations,
         check_timeouts,
         check_limits,
+        check_smallest_sizes,
         check_namespaces,
         local_reads::check_local_reads,
         keyspaces::check_keyspaces,
+        capacity::check_node_capacity,
         check_etcd_namespace,
         check_security,
     ];
@@ -60,6 +64,9 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
 
 /// The largest value of `limits.request_bytes_max`.
 pub const REQUEST_BYTES_MAX: usize = 32 << 20;
+
+/// The smallest quota or request size. A namespace with less free space counts as full, and a smaller number has usually lost its unit.
+const SIZE_LIMIT_BYTES_MIN: u64 = 1024;
 
 /// The maximum length of a member's name. Members are often named by their fully qualified host names.
 const MEMBER_CHARS_MAX: usize = 253;
@@ -565,6 +572,28 @@ fn check_limits(system: &System, findings: &mut Vec<Finding>) {
             why,
             "use 16 MiB or less, and keep large objects in an object store",
         ));
+    }
+}
+
+/// A size of zero has a finding of its own.
+fn check_smallest_sizes(system: &System, findings: &mut Vec<Finding>) {
+    let mut sizes = vec![
+        ("limits.request_bytes_max".to_owned(), system.limits.request_bytes_max as u64),
+        ("limits.quota_bytes".to_owned(), system.limits.quota_bytes),
+    ];
+    for (i, namespace) in system.namespaces.iter().enumerate() {
+        sizes.extend(namespace.quota_bytes.map(|bytes| (format!("namespace[{i}].quota_bytes"), bytes)));
+    }
+    for (i, keyspace) in system.keyspaces.iter().enumerate() {
+        for (j, route) in keyspace.routes.iter().enumerate() {
+            sizes.extend(route.quota_bytes.map(|bytes| (format!("keyspace[{i}].route[{j}].quota_bytes"), bytes)));
+        }
+    }
+
+    for (field, bytes) in sizes.into_iter().filter(|(_, bytes)| (1..SIZE_LIMIT_BYTES_MIN).contains(bytes)) {
+        let what = format!("`{field}` is {}, but the minimum is 1 KiB", pluralise(bytes as usize, "byte"));
+        let why = "ordinary writes would be rejected";
+        findings.push(Finding::error("C042", field, what, why, "a number without a unit counts bytes, so add one, as in \"8 MiB\""));
     }
 }
 

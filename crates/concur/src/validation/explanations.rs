@@ -242,9 +242,9 @@ const EXPLANATIONS: &[Explanation] = &[
     ),
     entry(
         "C042",
-        "zero limit or timeout",
-        "With a limit or timeout of zero, no request could be served. Remove the key to use the default. A namespace's `share` must be \
-         between 1 and 100.",
+        "limit or timeout too low",
+        "With a limit or timeout of zero, no request could be served. A quota and `request_bytes_max` must be at least 1 KiB, and a number \
+         without a unit counts bytes. Remove the key to use the default. A namespace's `share` must be between 1 and 100.",
     ),
     entry(
         "C043",
@@ -417,7 +417,7 @@ const EXPLANATIONS: &[Explanation] = &[
          says otherwise. `survive = \"region\"` needs at least three regions, none of which has half of the votes, and `\"zone\"` needs \
          three zones. With only two regions, use `\"either-region\"`, which needs two nodes in each and one at a third site. A rule admits a \
          zone only if `regions` lists that zone, or its `[regions]` table has the jurisdiction. A region in `voters` \
-         needs a node for each time that it is listed.",
+         needs a node for each time that it is listed. A node holds up to 512 namespaces and shards, including the primary namespace.",
     ),
     entry(
         "C094",
