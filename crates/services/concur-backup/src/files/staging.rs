@@ -3,10 +3,11 @@
 //! The writer locks a marker file in it. A network file system may not share locks, so the marker names the kernel and the mount on
 //! which a free lock proves the writer's death. Other machines wait for a week.
 
+use super::file::parent_of;
 use std::collections::BTreeSet;
-use std::fs::{self, File, Permissions};
-use std::io::{Read, Result, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{ErrorKind, Read, Result, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -28,10 +29,28 @@ pub struct StagingArea {
 impl StagingArea {
     /// Creates an area in `parent`, after removing the abandoned ones there.
     pub fn new_in(parent: &Path) -> Result<Self> {
+        Self::create(parent, tempfile::Builder::new().prefix(&Self::own_prefix()))
+    }
+
+    /// Creates an empty area that keeps other runs from reserving `path`, and creates that path's parent. Fails with
+    /// [`ErrorKind::AlreadyExists`] if the path is reserved or in use.
+    pub fn reserve_name(path: &Path) -> Result<Self> {
+        let parent = parent_of(path);
+        let name = path.file_name().unwrap_or_default().display();
+
+        // A parent that is a file must not look like a name that is taken.
+        DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(std::io::Error::other)?;
+        let area = Self::create(parent, tempfile::Builder::new().prefix(&format!("{NAME_PREFIX}{name}")).rand_bytes(0))?;
+
+        // Another run ends its reservation only after it has used the name.
+        if path.symlink_metadata().is_ok() { Err(ErrorKind::AlreadyExists.into()) } else { Ok(area) }
+    }
+
+    fn create(parent: &Path, builder: &mut tempfile::Builder<'_, '_>) -> Result<Self> {
         remove_abandoned(parent);
 
         let mut live_areas = lock_live_areas();
-        let root = tempfile::Builder::new().prefix(&Self::own_prefix()).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
+        let root = builder.permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
         let mut marker = File::create_new(root.path().join(MARKER_NAME))?;
         if let (Ok(()), Ok(domain)) = (marker.try_lock(), lock_domain(&marker)) {
             marker.write_all(domain.as_bytes())?;

@@ -60,3 +60,22 @@ fn another_machines_files_are_removed_only_after_a_week() {
     write_report(&dir.join("file"), "").unwrap();
     assert!(remote.commit().is_err() && unmarked.exists());
 }
+
+#[test]
+fn name_is_taken_while_it_is_reserved_or_in_use() {
+    let dir = TempDir::new("reserved-names");
+    let path = dir.join("series/backup");
+    let refusal = |path| StagingArea::reserve_name(path).unwrap_err().kind();
+
+    let reservation = StagingArea::reserve_name(&path).unwrap();
+    assert_eq!(refusal(&path), ErrorKind::AlreadyExists);
+    StagingArea::reserve_name(&dir.join("series/next")).unwrap();
+
+    fs::write(&path, "").unwrap();
+    drop(reservation);
+    assert_eq!(refusal(&path), ErrorKind::AlreadyExists);
+    assert_eq!(dir.join("series").read_dir().unwrap().count(), 1);
+
+    let below_a_file = path.join("backup");
+    assert_ne!(refusal(&below_a_file), ErrorKind::AlreadyExists);
+}

@@ -9,6 +9,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use concur_backup::files::StagingArea;
 use concur_backup::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups};
 use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, CutId};
 use concur_directory::shard_names::fold_shard_messages;
@@ -92,8 +93,20 @@ impl BackupSaveArgs {
         let job = self.job()?;
         let admin = self.connect_args.admin()?;
         let is_series = self.keep.is_some() || self.max_age.is_some();
+        let mut _reservation = None;
         if is_series || matches!(destination, BackupDestination::Upload(_)) {
-            (path, destination) = self.destination(admin.backup_time_ms().await?)?;
+            // A directory's name has no random part, because its length marks it as one of the series. A job that finds its
+            // millisecond taken uses the next.
+            for time_ms in admin.backup_time_ms().await?.. {
+                (path, destination) = self.destination(time_ms)?;
+                let BackupDestination::Directory(directory) = &destination else { break };
+                match StagingArea::reserve_name(directory) {
+                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                    // The backup itself reports a directory that cannot be written.
+                    result => _reservation = result.ok(),
+                }
+                break;
+            }
         }
 
         let is_single_directory = matches!(destination, BackupDestination::Directory(_)) && !is_series;
