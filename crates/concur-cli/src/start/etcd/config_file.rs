@@ -5,7 +5,7 @@ use serde_json::Value;
 /// The maximum file size.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a configuration file and converts it to flags.
+/// Reads a configuration file and converts it to flags. An unknown key has an empty value, because etcd ignores whatever it holds.
 pub(super) fn read(path: &str) -> Result<Vec<(String, String)>, String> {
     let read_error = |error: &dyn std::fmt::Display| format!("cannot read the configuration file {path}: {error}");
     let length = std::fs::metadata(path).map_err(|error| read_error(&error))?.len();
@@ -28,18 +28,37 @@ fn parse_flags(text: &str) -> Result<Vec<(String, String)>, String> {
         let (prefix, renamed_keys) = match key.as_str() {
             "client-transport-security" => ("", CLIENT_TLS_KEYS),
             "peer-transport-security" => ("peer-", PEER_TLS_KEYS),
+            // Without its discovery service, each member would found a cluster of its own.
+            "discovery-config" if value.get("token").is_some_and(|token| !token.is_null() && token != "") => {
+                flags.push(to_flag("discovery-token".into(), value["token"].clone(), "discovery-config.token")?);
+                continue;
+            }
             _ => {
-                flags.push((key, to_flag_value(value)?));
+                flags.push(to_flag(key.clone(), value, &key)?);
                 continue;
             }
         };
-        let Value::Object(tls_table) = value else { return Err(format!("`{key}` must be a mapping")) };
+        let tls_table = match value {
+            Value::Null => continue,
+            Value::Object(table) => table,
+            _ => return Err(format!("`{key}` must be a mapping")),
+        };
         for (tls_key, value) in tls_table {
             let flag_name = renamed_keys.iter().find(|(name, _)| *name == tls_key).map(|(_, flag)| (*flag).to_owned());
-            flags.push((flag_name.unwrap_or_else(|| format!("{prefix}{tls_key}")), to_flag_value(value)?));
+            let flag_name = flag_name.unwrap_or_else(|| format!("{prefix}{tls_key}"));
+            flags.push(to_flag(flag_name, value, &format!("{key}.{tls_key}"))?);
         }
     }
     Ok(flags)
+}
+
+/// `key` is the flag's place in the file.
+fn to_flag(name: String, value: Value, key: &str) -> Result<(String, String), String> {
+    if super::flags::find(&name).is_none() {
+        return Ok((name, String::new()));
+    }
+    let text = to_flag_value(value).map_err(|reason| format!("`{key}`: {reason}"))?;
+    Ok((name, text))
 }
 
 /// The keys of the TLS tables whose names differ from their flags.
@@ -111,6 +130,28 @@ wal-dir:
             ("wal-dir", ""),
         ];
         assert_eq!(flags, expected.map(|(a, b)| (a.to_owned(), b.to_owned())));
-        assert!(super::parse_flags("- a").is_err() && super::parse_flags("a: {b: c}").is_err());
+        assert!(super::parse_flags("- a").is_err());
+    }
+
+    #[test]
+    fn unknown_keys_may_hold_anything_and_errors_name_their_key() {
+        for (text, expected) in [
+            ("socket-options: {reuse-port: true}", vec![("socket-options", "")]),
+            ("notes: [{a: b}]", vec![("notes", "")]),
+            ("peer-transport-security: {extra: {a: b}}", vec![("peer-extra", "")]),
+            ("client-transport-security:", vec![]),
+            ("discovery-config: {token: ''}", vec![("discovery-config", "")]),
+            ("discovery-config: {token: abc}", vec![("discovery-token", "abc")]),
+        ] {
+            let flags = super::parse_flags(text).unwrap();
+            assert_eq!(Vec::from_iter(flags.iter().map(|(name, value)| (name.as_str(), value.as_str()))), expected);
+        }
+
+        for (text, key) in
+            [("name: {a: b}", "`name`"), ("peer-transport-security: {key-file: {a: b}}", "`peer-transport-security.key-file`")]
+        {
+            let error = super::parse_flags(text).unwrap_err();
+            assert!(error.starts_with(key), "{error}");
+        }
     }
 }
