@@ -347,7 +347,10 @@ fn tree_settings(settings: &Settings) -> CliResult<TreeSettings> {
         Some("yes") => true,
         None | Some("no" | "false") => false,
         // ZooKeeper checks ACLs with any other value, even `true`.
-        Some(_) => return Err(settings.unexpected("skipACL", "yes or no")),
+        Some(_) => {
+            settings.note_disabled("skipACL");
+            false
+        }
     };
     let container_interval_ms = settings.number("znode.container.checkIntervalMs", 1..=u64::from(u32::MAX))?;
     Ok(TreeSettings {

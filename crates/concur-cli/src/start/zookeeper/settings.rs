@@ -147,8 +147,18 @@ impl Settings {
         match self.text(key).map(str::to_lowercase).as_deref() {
             Some("true") => Ok(true),
             Some("false") | None => Ok(false),
-            Some(_) => Err(self.unexpected(key, "true or false")),
+            Some(_) if keys::grants_access(key) => {
+                self.note_disabled(key);
+                Ok(false)
+            }
+            Some(_) => Err(self.unexpected(key, "true or false (ZooKeeper reads any other word as false)")),
         }
+    }
+
+    /// Records that a key which would grant access has a word that leaves it off. An error would invite the edit that turns it on.
+    pub(super) fn note_disabled(&self, key: &str) {
+        let value = self.text(key).unwrap_or_default().escape_debug();
+        self.note_key(key, &format!("`{value}` leaves it off, as in ZooKeeper, so access is still checked; remove the key"));
     }
 
     /// The error for a value of the wrong form.

@@ -128,6 +128,16 @@ fn system_properties_apply_unless_the_file_overrides_them() {
 }
 
 #[test]
+fn words_that_zookeeper_reads_as_no_grant_no_access() {
+    for line in ["skipACL=true", "skipACL=YES", "skipACL=1", "allowSaslFailedClients=yes"] {
+        let fixture = Fixture::new(1, line);
+        let (spec, notes) = fixture.load_with("");
+        assert_eq!(spec.unwrap().tree, Fixture::new(1, "").spec().tree, "{line}");
+        assert!(notes.contains("leaves it off, as in ZooKeeper"), "{notes}");
+    }
+}
+
+#[test]
 fn spellings_that_zookeeper_ignores_grant_no_access() {
     let fixture = Fixture::new(1, "");
     let properties =
@@ -189,7 +199,6 @@ fn errors_name_the_line_and_the_key() {
     for (text, expected) in [
         ("tickTime=2000 # ms".into(), "zoo.cfg:3: tickTime: expected a number from 1 to 107374182, found `2000 # ms`; a comment needs"),
         ("dataDir=\"/data\"".into(), "values have no quotes"),
-        ("skipACL=true".into(), "expected yes or no"),
         ("enforceQuota=yes".into(), "expected true or false"),
         ("maxSessionTimeout=100".into(), "6000 ms, exceeds the longest, 100 ms"),
         ("readonlymode.enabled=true".into(), "read-only mode is not supported"),
