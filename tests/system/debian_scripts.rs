@@ -1,5 +1,6 @@
 //! The Debian package's maintainer scripts, run below a scratch root.
 
+use concur_testkit::CommandExt;
 use std::fs;
 use std::process::Command;
 
@@ -32,4 +33,14 @@ fn only_a_first_installation_without_data_sets_a_retention() {
 
     // An upgrade replaces the unit.
     assert!(!include_str!("../../packaging/debian/concur.service").to_lowercase().contains("compaction"));
+}
+
+/// needrestart evaluates its files as Perl, which every Debian system has.
+#[test]
+fn needrestart_leaves_only_the_packages_services_alone() {
+    let query =
+        r"print join ' ', grep { my $unit = $_; grep { $unit =~ $_ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}} } @ARGV";
+    let script = format!("{}{query}", include_str!("../../packaging/debian/needrestart.conf"));
+    let units = ["concur.service", "concur-backup.service", "concurrent.service"];
+    assert_eq!(Command::new("perl").args(["-e", &script]).args(units).assert_success(), "concur.service concur-backup.service");
 }
