@@ -164,6 +164,31 @@ fn rollout_founds_grows_retires_and_rotates_a_cluster() {
     assert!(station.run("cert rotate-ca prod").contains("complete"));
     assert!(station.take_starts().is_empty());
     assert_eq!(station.run("get key --value-only --client-profile prod/client.toml").trim(), "kept");
+
+    // A quota that the data exceeds reaches no node.
+    let file = station.read("prod/system.toml");
+    station.run(&format!("put large {} -n orders --client-profile prod/client.toml", "x".repeat(8192)));
+    fs::write(station.dir.join("prod/system.toml"), format!("{file}\n[limits]\nquota_bytes = 8192\n")).unwrap();
+    let (code, result) = station.roll_out("--yes");
+    assert_eq!(code, 1);
+    assert!(result["error"].as_str().unwrap().ends_with("(--allow clients:orders)"), "{result}");
+    assert!(station.take_starts().is_empty());
+
+    // A namespace that rejects writes is no success, even with consent. The nodes report its quota a moment after the apply.
+    fs::write(station.dir.join("prod/system.toml"), format!("{file}quota_bytes = 8192\n")).unwrap();
+    station.run("apply prod/system.toml --yes --allow clients:orders --client-profile prod/client.toml");
+    concur_testkit::wait_for(|| "the rollout to fail".into(), || (station.roll_out("--allow clients:orders").0 == 5).then_some(()));
+}
+
+#[test]
+fn rollout_notices_two_names_of_one_machine() {
+    let station = Workstation::new();
+    station.run(&format!("init --out prod --hosts {}", [1, 2, 3].map(host).join(",")));
+    std::os::unix::fs::symlink(format!("{}.rollout", host(1)), station.dir.join(format!("{}.rollout", host(3)))).unwrap();
+
+    let (code, result) = station.roll_out("");
+    assert_eq!(code, 3);
+    assert!(result["error"].as_str().unwrap().starts_with(&format!("{} and {} are the same machine", host(1), host(3))), "{result}");
 }
 
 #[test]

@@ -18,7 +18,8 @@ use std::time::Duration;
 ///
 /// It prints its plan, asks, installs the bundles that differ through ssh, and applies the file. It starts the nodes that are down, adds and
 /// retires nodes, and restarts the others one at a time, if they need it and every quorum stays. It stops at the first failure; repeat the
-/// command to continue. Only one rollout runs at a time. The exit code is 6 if differences remain.
+/// command to continue. Only one rollout runs at a time. The exit code is 5 if the cluster does not serve, and 6
+/// if differences remain.
 #[derive(Debug, Args)]
 pub(crate) struct RolloutArgs {
     /// Deployment directory, from `concur init`
@@ -33,7 +34,7 @@ pub(crate) struct RolloutArgs {
     /// Found an empty cluster at the first start, when no node has data
     #[arg(long)]
     new_cluster: bool,
-    /// Consent to a risk: retire:NODE, rejoin:NODE, outage:NAMESPACE, client-certificates, empty-cluster, or one of `concur apply`. It may be repeated
+    /// Consent to a risk: retire:NODE, rejoin:NODE, outage:NAMESPACE, lower:KEY, client-certificates, empty-cluster, or one of `concur apply`. It may be repeated
     #[arg(long, value_name = "CONSENT")]
     allow: Vec<Consent>,
     /// Program that runs a command on a machine, with its arguments; it is called as `PROGRAM -- USER@HOST COMMAND…`

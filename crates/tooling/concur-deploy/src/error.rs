@@ -9,6 +9,7 @@ use std::path::Path;
 pub struct Error {
     kind: ErrorKind,
     message: String,
+    evidence: Evidence,
 }
 
 concur_base::debug_as_display!(Error);
@@ -23,6 +24,18 @@ pub enum ErrorKind {
     Unreachable,
     /// A file cannot be read or written, or the state of the deployment does not allow the operation.
     Failed,
+    /// The cluster answers, but a namespace does not serve, or a step has taken a node out of service.
+    Unhealthy,
+}
+
+/// What a failed call shows about the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    Unknown,
+    /// No node has answered this machine. The cluster may be serving others.
+    NoAnswer,
+    /// A node has said that it cannot serve.
+    Outage,
 }
 
 impl Error {
@@ -31,16 +44,28 @@ impl Error {
         self.kind
     }
 
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), evidence: Evidence::Unknown }
+    }
+
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::InvalidInput, message: message.into() }
+        Self::new(ErrorKind::InvalidInput, message)
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Failed, message: message.into() }
+        Self::new(ErrorKind::Failed, message)
     }
 
     pub(crate) fn unreachable(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Unreachable, message: message.into() }
+        Self::new(ErrorKind::Unreachable, message)
+    }
+
+    pub(crate) fn evidence(&self) -> Evidence {
+        self.evidence
+    }
+
+    pub(crate) fn with_evidence(self, evidence: Evidence) -> Self {
+        Self { evidence, ..self }
     }
 
     /// All values, or else one error that has each different message, and the kind of the first.
@@ -77,6 +102,6 @@ impl From<admin::Error> for Error {
             admin::ErrorKind::InvalidInput | admin::ErrorKind::MissingInput => ErrorKind::InvalidInput,
             _ => ErrorKind::Failed,
         };
-        Self { kind, message: error.to_string() }
+        Self::new(kind, error.to_string())
     }
 }

@@ -2,17 +2,20 @@
 //!
 //! It asks every machine what its bundle would change, and observes the cluster (`survey`). A pure function turns that into a
 //! [`RolloutPlan`] (`planner`), whose steps are taken once a [`Supervisor`] has confirmed them (`executor`). All I/O is in `remote_site`
-//! and `ssh`.
+//! and `ssh`. The plan compares the file's limits with the cluster (`limits`), and each step is followed by a check of its health (`faults`).
 //!
 //! It keeps no state: each step changes what the next survey finds. An interrupted rollout is therefore continued by repeating it.
 //! While it runs, it keeps other rollouts off the machines (`lock`).
 
 mod consent;
 mod executor;
+mod faults;
+mod limits;
 mod lock;
 mod outages;
 mod plan;
 mod planner;
+mod quotation;
 mod remote_site;
 mod ssh;
 mod survey;
@@ -30,8 +33,9 @@ use remote_site::RemoteSite;
 use std::time::Duration;
 
 /// The default of [`RolloutOptions::ssh_command`]. It asks no questions, because several machines are called at once, and it ends a
-/// command whose connection is dead.
-pub const DEFAULT_SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
+/// command whose connection is dead. It overrides a configuration that is meant for interactive logins.
+pub const DEFAULT_SSH_COMMAND: &str =
+    "ssh -T -o RemoteCommand=none -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
 
 /// The settings of a [`Rollout`].
 #[derive(Debug, Clone)]
@@ -109,8 +113,8 @@ impl<'a> Rollout<'a> {
     pub async fn plan(&self) -> Result<RolloutPlan, Error> {
         let survey = self.site.survey().await?;
         let plan = planner::plan(&survey, self.options.new_cluster)?;
-        match survey.cluster {
-            Err(outage) if plan.steps.is_empty() => Err(outage),
+        match &survey.cluster {
+            Err(outage) if plan.steps.is_empty() => Err(planner::advise_on_running_nodes(outage.clone(), &survey)),
             _ => Ok(plan),
         }
     }
@@ -121,7 +125,8 @@ impl<'a> Rollout<'a> {
     /// # Errors
     ///
     /// As for [`plan`](Self::plan). It also stops if another rollout is running, at a missing consent, and at the first step that
-    /// fails. The finished steps remain.
+    /// fails or leaves the cluster worse. The finished steps remain. Its error is [`Unhealthy`](crate::ErrorKind::Unhealthy) after such a
+    /// step, and if a namespace does not serve at the end.
     pub async fn run<S: Supervisor>(&self, supervisor: &mut S) -> Result<RolloutPlan, S::Error> {
         // A rotation must not advance between two nodes.
         let _lock = self.site.deployment.certificates().lock()?;

@@ -80,6 +80,19 @@ fn distant_regions_get_longer_timeouts_unless_the_file_has_its_own() {
 }
 
 #[test]
+fn bundle_has_the_links_and_every_members_region() {
+    let parent = tempfile::tempdir().unwrap();
+    let file = format!("{LAB_FILE}\n[[link]]\nbetween = ['ohio', 'oregon']\nround_trip = '70 ms'\n");
+    let deployment =
+        init(&parent.path().join("prod"), &options("oregon=d.test,ohio=c.test,n2=b.test,virginia=a.test", Some(&file))).unwrap();
+
+    let bundle = deployment.preview_bundle(&deployment.nodes()[0], &crate::BundleKind::Join).unwrap();
+    let system = bundle.system().unwrap();
+    assert_eq!(system.links[0].round_trip.as_millis(), 70);
+    assert_eq!(Vec::from_iter(system.members.iter().map(|member| &member.region)), ["virginia", "ohio", "ohio", "oregon"]);
+}
+
+#[test]
 fn file_keeps_its_real_addresses_in_any_notation() {
     let inline = "\u{feff}system = { node_list = true }\r\nmembers = [{ peer = \"db1.test\" }, { peer = \"db2.test\" }]\r\n";
     assert_eq!(members("", Some(inline)), ["db1  db1.test:2380", "db2  db2.test:2380"]);

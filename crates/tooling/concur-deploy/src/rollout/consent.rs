@@ -24,6 +24,8 @@ pub enum Consent {
     Outage(String),
     /// `client-certificates`: clients without a certificate can no longer connect.
     ClientCertificates,
+    /// `lower:KEY`: the nodes get a lower limit, such as `limits.request_bytes_max`, and may reject requests that they accept today.
+    Lower(String),
     /// A consent of `concur apply`.
     Apply(apply::Consent),
 }
@@ -53,6 +55,7 @@ impl fmt::Display for Consent {
             Self::EmptyCluster => f.write_str(EMPTY_CLUSTER),
             Self::Outage(namespace) => write!(f, "outage:{namespace}"),
             Self::ClientCertificates => f.write_str(CLIENT_CERTIFICATES),
+            Self::Lower(key) => write!(f, "lower:{key}"),
             Self::Apply(consent) => consent.fmt(f),
         }
     }
@@ -68,9 +71,10 @@ impl FromStr for Consent {
             None if text.trim() == EMPTY_CLUSTER => Ok(Self::EmptyCluster),
             Some(("outage", namespace)) if !namespace.is_empty() => Ok(Self::Outage(namespace.into())),
             None if text.trim() == CLIENT_CERTIFICATES => Ok(Self::ClientCertificates),
+            Some(("lower", key)) if !key.is_empty() => Ok(Self::Lower(key.into())),
             _ => text.parse().map(Self::Apply).map_err(|_| {
                 Error::invalid(format!(
-                    "{text:?} is not a consent; expected retire:NODE, rejoin:NODE, outage:NAMESPACE, {CLIENT_CERTIFICATES}, \
+                    "{text:?} is not a consent; expected retire:NODE, rejoin:NODE, outage:NAMESPACE, lower:KEY, {CLIENT_CERTIFICATES}, \
                      {EMPTY_CLUSTER}, residency:NAME=REGION, tolerance:NAME, clients:NAME or open:NAME"
                 ))
             }),

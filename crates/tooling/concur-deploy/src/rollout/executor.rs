@@ -1,11 +1,12 @@
 //! The [`Executor`] has each plan reviewed, and takes its steps on a [`Site`].
 
 use super::consent::{Consent, Risk, risks_of_apply};
+use super::faults::{Fault, FaultKind, list_faults};
 use super::plan::{Action, RolloutPlan, Step};
 use super::survey::Survey;
 use super::{RolloutOptions, Supervisor, planner};
 use crate::certificates::NodeIdentity;
-use crate::{BundleKind, Error, InstallReport};
+use crate::{BundleKind, Error, ErrorKind, InstallReport};
 use concur::apply::{self, Plan};
 use futures_util::future::join_all;
 
@@ -30,8 +31,10 @@ pub(super) trait Site {
     async fn await_nodes(&self, names: &[String]) -> Result<(), Error>;
     /// Waits until each member has loaded its installed certificate and CAs.
     async fn await_certificates(&self, survey: &Survey) -> Result<(), Error>;
-    /// The quorums that a stop of this node would cost. It first gives lagging voters some time, unless all outages are `allowed`.
+    /// The quorums that a stop of this node would cost, unless they are `allowed`. It first gives lagging and returning voters some time.
     async fn find_outages(&self, name: &str, allowed: &[Consent]) -> Result<Vec<Risk>, Error>;
+    /// All present faults. It first gives those that are not tolerated some time to pass.
+    async fn find_faults(&self, is_tolerated: impl Fn(&Fault) -> bool) -> Result<Vec<Fault>, Error>;
     async fn plan_apply(&self) -> Result<Plan, Error>;
     async fn apply(&self, plan: &Plan, consents: Vec<apply::Consent>) -> Result<(), Error>;
     fn note(&self, message: &str);
@@ -55,7 +58,7 @@ impl<'a, T: Site, S: Supervisor> Executor<'a, T, S> {
         let mut survey = self.site.survey().await?;
         if survey.cluster.is_err() {
             self.carry_out(&survey).await?;
-            self.site.await_nodes(&[]).await.map_err(|error| advise_restart(advise_recovery(error, &survey), &survey))?;
+            self.site.await_nodes(&[]).await.map_err(|error| planner::advise_on_running_nodes(advise_recovery(error, &survey), &survey))?;
             self.new_cluster = false;
             survey = self.survey_running_cluster().await?;
         }
@@ -67,7 +70,56 @@ impl<'a, T: Site, S: Supervisor> Executor<'a, T, S> {
         }
         self.site.update_directory(&survey)?;
         self.site.await_certificates(&survey).await?;
+        self.check_service().await?;
         Ok(planner::plan(&survey, self.new_cluster)?)
+    }
+
+    /// Fails unless every namespace serves, whatever the cause.
+    async fn check_service(&self) -> Result<(), Error> {
+        let faults = self.site.find_faults(|fault| fault.kind == FaultKind::Node || fault.is_intended(&self.consents)).await?;
+        let outages = Vec::from_iter(faults.iter().filter(|fault| fault.kind != FaultKind::Node));
+        if outages.is_empty() {
+            return Ok(());
+        }
+        let message = format!("the rollout has no step left, but the cluster does not serve all requests:{}", list_faults(&outages));
+        Err(Error::new(ErrorKind::Unhealthy, message))
+    }
+
+    /// Fails if a step has left a fault that was not there `before`. Returns the faults that remain.
+    async fn check_step(&self, step: &Step, before: &[Fault]) -> Result<Vec<Fault>, Error> {
+        let is_tolerated = |fault: &Fault| fault.is_among(before) || fault.is_intended(&self.consents);
+        let faults = self.site.find_faults(&is_tolerated).await.map_err(|error| stopped_at(step, error))?;
+        let new_faults = Vec::from_iter(faults.iter().filter(|fault| !is_tolerated(fault)));
+        if new_faults.is_empty() {
+            return Ok(faults);
+        }
+
+        let message = format!(
+            "the rollout has stopped, because the cluster is worse after \"{step}\". If an edit of the file is the cause, undo it, and \
+             repeat this command:{}",
+            list_faults(&new_faults)
+        );
+        Err(Error::new(ErrorKind::Unhealthy, message))
+    }
+
+    /// An earlier rollout may have stopped because its settings broke a namespace. Repeating it must not bring them to the next node.
+    ///
+    /// Nodes restart in the file's order, so such a rollout has left an updated node ahead of this one. Once the edit is undone, the first
+    /// node needs a restart again, and has none ahead of it.
+    async fn check_earlier_restarts(&mut self, step: &Step, survey: &Survey) -> Result<(), Error> {
+        let mut predecessors = survey.members.iter().take_while(|machine| !step.nodes.contains(&machine.node.name));
+        let Some(updated) = predecessors.find(|machine| is_updated(&machine.report)) else { return Ok(()) };
+
+        let consent_to = |fault: &Fault| Consent::Outage(fault.subject.clone());
+        let is_tolerated = |fault: &Fault| {
+            fault.kind == FaultKind::Node || fault.is_intended(&self.consents) || self.consents.contains(&consent_to(fault))
+        };
+        let mut risks = Vec::new();
+        for fault in self.site.find_faults(&is_tolerated).await?.iter().filter(|fault| !is_tolerated(fault)) {
+            let reason = format!("{} has the file's settings already, which may be why {}", updated.node.name, fault.text);
+            risks.push(Risk { consent: consent_to(fault), reason });
+        }
+        self.require_consents("restarting more nodes", &risks)
     }
 
     async fn survey_running_cluster(&self) -> Result<Survey, Error> {
@@ -84,17 +136,29 @@ impl<'a, T: Site, S: Supervisor> Executor<'a, T, S> {
         }
         self.site.prepare_directory()?;
 
+        // A cluster that is down cannot get worse.
+        let is_checked = survey.cluster.is_ok() && !plan.steps.is_empty();
+        let mut faults = if is_checked { self.site.find_faults(|_| true).await? } else { Vec::new() };
+
         let first_restart = plan.steps.iter().find(|step| matches!(step.action, Action::Retire | Action::Restart));
+        let first_member_restart = plan.steps.iter().find(|step| step.action == Action::Restart);
         for (step, number) in plan.steps.iter().zip(1..) {
             self.site.note(&format!("rollout step {number} of {}: {step}", plan.steps.len()));
             if Some(step) == first_restart {
                 self.await_updated_nodes(survey).await.map_err(|error| stopped_at(step, error))?;
+            }
+            if Some(step) == first_member_restart {
+                self.check_earlier_restarts(step, survey).await.map_err(|error| stopped_at(step, error))?;
             }
             match step.action {
                 Action::PrepareRetirement | Action::Apply => self.apply(step, &plan).await?,
                 _ => self.change_nodes(step, survey).await.map_err(|error| stopped_at(step, advise_recovery(error, survey)))?,
             }
             self.supervisor.record_step(step);
+
+            if is_checked {
+                faults = self.check_step(step, &faults).await?;
+            }
         }
         Ok(!plan.steps.is_empty())
     }
@@ -185,7 +249,6 @@ impl<'a, T: Site, S: Supervisor> Executor<'a, T, S> {
 
     /// An earlier rollout may have stopped at a node that never became ready. Repeating it must not bring that fault to the next node.
     async fn await_updated_nodes(&self, survey: &Survey) -> Result<(), Error> {
-        let is_updated = |report: &InstallReport| report.has_data && report.was_running && !report.changed && !report.needs_restart;
         let nodes = Vec::from_iter(survey.members.iter().filter(|machine| is_updated(&machine.report)).map(|machine| &machine.node));
         self.start_together(&nodes, &BundleKind::Join).await
     }
@@ -233,12 +296,7 @@ fn advise_recovery(error: Error, survey: &Survey) -> Error {
     }
 }
 
-/// A wrong setting can keep a cluster down although its nodes run.
-fn advise_restart(error: Error, survey: &Survey) -> Error {
-    if !survey.members.iter().any(|machine| machine.report.was_running && machine.report.needs_restart) {
-        return error;
-    }
-    error.with_advice(
-        "If the cluster needs the new settings to come up, run `systemctl restart concur` on its machines, and repeat this command",
-    )
+/// Whether a running node has the file's settings already.
+fn is_updated(report: &InstallReport) -> bool {
+    report.has_data && report.was_running && !report.changed && !report.needs_restart
 }

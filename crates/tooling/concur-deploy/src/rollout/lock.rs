@@ -5,11 +5,15 @@
 //!
 //! A heartbeat is a line with the workstation's time, and the holder echoes it. The last echo therefore tells the rollout how long the lock
 //! is certain to last, even through an ssh program that never notices a dead connection.
+//!
+//! The holder writes a random id into the file, and both it and every refused process print that id. A rollout can therefore tell that it
+//! has reached one machine under two names.
 
 use crate::Error;
 use std::fs::{File, TryLockError};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime};
@@ -19,6 +23,8 @@ pub const MACHINE_LOCK_FILE: &str = "/run/concur-rollout.lock";
 
 /// The line that the holder prints once it has the lock.
 pub(super) const ACQUIRED_LINE: &str = "the rollout lock is held";
+const HOLDER_PREFIX: &str = "rollout lock holder: ";
+const HOLDER_ID_BYTES: usize = 16;
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A rollout relies on a heartbeat for this long, which leaves a step time to reach its machine.
@@ -42,13 +48,18 @@ pub(super) fn hold_until_silent(
     mut output: impl Write,
     silence_max: Duration,
 ) -> Result<(), Error> {
-    let file = File::options().create(true).append(true).mode(0o600).open(path).map_err(|error| Error::io("open", path, error))?;
+    let file = File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(path);
+    let file = file.map_err(|error| Error::io("open", path, error))?;
     let deadline = Instant::now() + RELEASE_WAIT;
     loop {
         match file.try_lock() {
             Ok(()) => break,
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
             Err(TryLockError::WouldBlock) => {
+                let mut holder_id = [0; HOLDER_ID_BYTES];
+                if file.read_exact_at(&mut holder_id, 0).is_ok() {
+                    let _ = writeln!(output, "{HOLDER_PREFIX}{}", String::from_utf8_lossy(&holder_id));
+                }
                 return Err(Error::failed(
                     "another rollout is running. Repeat this command once that has ended; if its workstation is lost, wait for a minute",
                 ));
@@ -57,13 +68,17 @@ pub(super) fn hold_until_silent(
         }
     }
 
+    // The id only improves a message, so a full file system must not prevent the lock.
+    let holder_id = format!("{:0HOLDER_ID_BYTES$x}", RandomState::new().hash_one(path));
+    let _ = file.write_all_at(holder_id.as_bytes(), 0);
+
     let (sender, receiver) = mpsc::sync_channel(1);
     let reader = std::thread::Builder::new().spawn(move || {
         let mut byte = [0];
         while heartbeats.read_exact(&mut byte).is_ok() && sender.send(byte).is_ok() {}
     });
     reader
-        .and_then(|_| writeln!(output, "{ACQUIRED_LINE}"))
+        .and_then(|_| writeln!(output, "{HOLDER_PREFIX}{holder_id}\n{ACQUIRED_LINE}"))
         .and_then(|()| output.flush())
         .map_err(|error| Error::io("hold", path, error))?;
 
@@ -73,6 +88,16 @@ pub(super) fn hold_until_silent(
         }
     }
     Ok(())
+}
+
+/// The id of the lock's holder, in the output of a process that has taken the lock or was refused.
+pub(super) fn find_holder_id(output: &str) -> Option<&str> {
+    output.rsplit_once(HOLDER_PREFIX)?.1.get(..HOLDER_ID_BYTES)
+}
+
+/// That output without the id, which means nothing to a person.
+pub(super) fn without_holder_id(output: &str) -> String {
+    output.replace(&format!("{HOLDER_PREFIX}{}", find_holder_id(output).unwrap_or_default()), "")
 }
 
 /// The heartbeat for this moment. It has the wall clock's time, because only that advances while the workstation is suspended.

@@ -3,9 +3,28 @@
 use super::consent::{Consent, Risk};
 use super::plan::{Action, RolloutPlan};
 use concur::apply::{Plan, Subject};
-use concur_directory::health::quorum_losses;
+use concur_directory::health::{QuorumLoss, quorum_losses};
 use concur_directory::{ClusterView, DIRECTORY_NAME};
 use concur_proto::concur::admin::v1::{NodeStatus, ReplicaStatus, StatusResponse};
+
+/// A quorum that a restart would cost now.
+pub(super) struct Outage {
+    pub(super) risk: Risk,
+    /// Whether the namespace has members that are up, and will get their votes by themselves.
+    pub(super) awaits_promotion: bool,
+}
+
+pub(super) fn explain_loss(loss: QuorumLoss, view: &ClusterView) -> Outage {
+    let joining = view.namespace(&loss.namespace).into_iter().flat_map(|listed| &listed.joining);
+    let returning = joining.filter(|name| view.node(name).is_some_and(|node| node.is_reachable));
+    let returning = Vec::from_iter(returning.map(String::as_str));
+
+    let mut reason = loss.reason;
+    if !returning.is_empty() {
+        reason += &format!("; {} will vote after keeping up with its writes for a while, which can take minutes", returning.join(", "));
+    }
+    Outage { risk: Risk { consent: Consent::Outage(loss.namespace), reason }, awaits_promotion: !returning.is_empty() }
+}
 
 /// One risk for each group that has no quorum during one of the plan's restarts.
 pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply: &Plan) -> Vec<Risk> {
@@ -13,6 +32,11 @@ pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply
     let mut view = view.clone();
     for node in &mut view.nodes {
         node.rebuilding.clear();
+    }
+    // A restart waits for the members that are about to vote.
+    for listed in &mut view.namespaces {
+        listed.voters.retain(|voter| !listed.replaced_voters.contains(voter));
+        listed.voters.append(&mut listed.joining);
     }
     if plan.has_action(Action::PrepareRetirement) {
         anticipate(&mut view, &apply.before_retirement());

@@ -1,6 +1,6 @@
 //! A [`RolloutPlan`] lists the steps of a rollout, and is the text that an operator reviews.
 
-use super::consent::{Consent, Risk};
+use super::consent::{Risk, risks_of_apply};
 use concur::apply::Plan;
 use concur_base::helpers::pluralise;
 use serde::Serialize;
@@ -126,7 +126,8 @@ impl fmt::Display for RolloutPlan {
         paragraphs.push(list_paragraph("Warnings:", &self.warnings));
 
         // The apply's plan lists its own consents.
-        let own_risks = self.risks.iter().filter(|risk| !matches!(risk.consent, Consent::Apply(_)));
+        let listed_risks = self.apply.as_ref().map(risks_of_apply).unwrap_or_default();
+        let own_risks = self.risks.iter().filter(|risk| !listed_risks.contains(risk));
         let consents = Vec::from_iter(own_risks.map(|risk| format!("{}\n      {}", risk.flag(), risk.reason)));
         paragraphs.push(list_paragraph("These flags give the consent that the rollout needs:", &consents));
 

@@ -4,10 +4,12 @@
 //! would cost, and under strict access it would end the node's grace period.
 
 use super::consent::{Consent, Risk, risks_of_apply};
+use super::limits::find_limit_risks;
 use super::outages::find_certain_outages;
 use super::plan::{Action, RolloutPlan, Step};
 use super::survey::{ClusterState, DepartedMachine, Machine, Survey, ssh_host};
 use crate::certificates::NodeIdentity;
+use crate::error::Evidence;
 use crate::{Error, InstallReport};
 use concur_directory::{ClusterView, NodeState};
 
@@ -54,6 +56,24 @@ pub(super) fn describe_lost_disks(survey: &Survey) -> Option<String> {
     })
 }
 
+/// Adds the next step to the error of a cluster that cannot be asked, or stays down, although its nodes run.
+pub(super) fn advise_on_running_nodes(error: Error, survey: &Survey) -> Error {
+    let running = names_where(&survey.members, |report| report.was_running && report.has_data);
+    let needs_restart = survey.members.iter().any(|machine| machine.report.was_running && machine.report.needs_restart);
+    match error.evidence() {
+        Evidence::NoAnswer if !running.is_empty() => error.with_advice(&format!(
+            "Concur runs on {}, so the cluster may be serving. A rollout needs the nodes' client ports as well as ssh: check the firewall \
+             between this machine and them",
+            running.join(", ")
+        )),
+        // A wrong setting can keep a cluster down.
+        Evidence::Outage if needs_restart => error.with_advice(
+            "If the cluster needs the new settings to come up, run `systemctl restart concur` on its machines, and repeat this command",
+        ),
+        _ => error,
+    }
+}
+
 /// A machine has only one service.
 pub(super) fn check_separate_hosts(members: &[NodeIdentity]) -> Result<(), Error> {
     for (index, node) in members.iter().enumerate() {
@@ -87,7 +107,9 @@ fn plan_start(plan: &mut RolloutPlan, members: &[Machine], outage: &Error, new_c
         // A quorum may well be serving, and refuse only this checkout's certificate.
         let running_count = names_where(members, |report| report.was_running && report.has_data).len();
         plan.warnings.push(if 2 * running_count > members.len() {
-            format!("the nodes run, but cannot be asked, so none is restarted yet. Check that this checkout is current: {outage}")
+            let check =
+                if outage.evidence() == Evidence::NoAnswer { "machine may reach their client ports" } else { "checkout is current" };
+            format!("the nodes run, but cannot be asked, so none is restarted yet. Check that this {check}: {outage}")
         } else {
             "the cluster is down, so no running node is restarted yet".into()
         });
@@ -145,6 +167,7 @@ fn plan_changes(plan: &mut RolloutPlan, survey: &Survey, cluster: &ClusterState)
         plan.steps.push(Step { action: Action::Apply, nodes: Vec::new() });
     }
     plan.risks.extend(find_certain_outages(plan, &cluster.view, &cluster.apply));
+    plan.risks.extend(find_limit_risks(cluster));
     plan.risks.extend(risks_of_apply(&cluster.apply));
     plan.apply = Some(cluster.apply.clone());
     Ok(())

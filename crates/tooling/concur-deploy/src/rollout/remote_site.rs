@@ -3,9 +3,12 @@
 use super::RolloutOptions;
 use super::consent::{Consent, Risk};
 use super::executor::Site;
+use super::faults::{Fault, find_faults};
+use super::outages::explain_loss;
 use super::ssh::{LockSession, Output, Ssh};
 use super::survey::{ClusterState, DepartedMachine, Machine, Survey, ssh_host};
 use crate::certificates::NodeIdentity;
+use crate::error::Evidence;
 use crate::protected_system::host_of;
 use crate::rotation::readiness::find_stale_files;
 use crate::{Bundle, BundleKind, Deployment, Error, ErrorKind, InstallReport, files};
@@ -14,6 +17,7 @@ use concur_client::admin::{self, Admin, ApplyOptions, Notice};
 use concur_client::directory::{DirectoryRequest, NodeState, NodeView};
 use concur_directory::RequestInternals;
 use concur_proto::concur::admin::v1::Certificate;
+use concur_tls::{ConnectCause, ConnectFailure};
 use futures_util::{StreamExt, stream};
 use std::cell::RefCell;
 use std::time::{Duration, Instant, SystemTime};
@@ -34,6 +38,8 @@ const SHORT_WAIT: Duration = Duration::from_secs(120);
 const LONG_WAIT: Duration = Duration::from_secs(600);
 /// How long a voter may take to catch up before a restart counts as an outage.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(20);
+/// The same in election timeouts, for a namespace that must elect a leader before it serves again.
+const ELECTION_TIMEOUTS_MAX: u32 = 5;
 /// A wait is mentioned once it has lasted this long, and again at this interval.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -167,17 +173,44 @@ impl Site for RemoteSite<'_> {
     }
 
     async fn find_outages(&self, name: &str, allowed: &[Consent]) -> Result<Vec<Risk>, Error> {
-        let deadline = self.deadline(CATCH_UP_WAIT).min(Instant::now() + CATCH_UP_WAIT);
-        let mut has_noted = false;
+        let brief_deadline = self.deadline(CATCH_UP_WAIT).min(Instant::now() + CATCH_UP_WAIT);
+        let promotion_deadline = self.deadline(LONG_WAIT);
+        let mut next_note = Instant::now();
         loop {
-            let losses = self.poll(SHORT_WAIT, async || self.admin()?.quorum_losses(name).await.map_err(classify)).await?;
-            let risks =
-                Vec::from_iter(losses.into_iter().map(|loss| Risk { consent: Consent::Outage(loss.namespace), reason: loss.reason }));
-            if risks.iter().all(|risk| allowed.contains(&risk.consent)) || Instant::now() >= deadline {
-                return Ok(risks);
+            let observe = async || {
+                let admin = self.admin()?;
+                Ok((admin.list().await.map_err(classify)?, admin.quorum_losses(name).await.map_err(classify)?))
+            };
+            let (view, losses) = self.poll(SHORT_WAIT, observe).await?;
+            let mut outages = Vec::from_iter(losses.into_iter().map(|loss| explain_loss(loss, &view)));
+            outages.retain(|outage| !allowed.contains(&outage.risk.consent));
+
+            // A voter that has returned may be held down for minutes, and then gets its vote without an operator.
+            let deadline = if outages.iter().all(|outage| outage.awaits_promotion) { promotion_deadline } else { brief_deadline };
+            if outages.is_empty() || Instant::now() >= deadline {
+                return Ok(outages.into_iter().map(|outage| outage.risk).collect());
             }
-            if !std::mem::replace(&mut has_noted, true) {
-                self.note(&format!("waiting briefly before {name} restarts: {}", risks[0].reason));
+            if Instant::now() >= next_note {
+                self.note(&format!("waiting before {name} restarts: {}", outages[0].risk.reason));
+                next_note = Instant::now() + NOTE_INTERVAL;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn find_faults(&self, is_tolerated: impl Fn(&Fault) -> bool) -> Result<Vec<Fault>, Error> {
+        let wait = CATCH_UP_WAIT.max(self.deployment.system().timeouts.election * ELECTION_TIMEOUTS_MAX);
+        let deadline = self.deadline(wait).min(Instant::now() + wait);
+        let mut next_note = Instant::now() + NOTE_INTERVAL;
+        loop {
+            let status = self.poll(SHORT_WAIT, async || self.admin()?.status().await.map_err(classify)).await?;
+            let faults = find_faults(&status.health.findings, |node| self.deployment.is_member(node));
+            let Some(fault) = faults.iter().find(|fault| !is_tolerated(fault)).filter(|_| Instant::now() < deadline) else {
+                return Ok(faults);
+            };
+            if Instant::now() >= next_note {
+                self.note(&format!("waiting: {}", fault.text));
+                next_note = Instant::now() + NOTE_INTERVAL;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -219,12 +252,13 @@ impl<'a> RemoteSite<'a> {
         let mut members = self.deployment.nodes();
         members.sort_by(|first, second| first.name.cmp(&second.name));
 
-        let locks = MachineLocks(&self.locks);
+        let mut sessions = Vec::new();
         for node in &members {
-            let session = self.ssh.hold_lock(ssh_host(node), self.deadline(SHORT_WAIT)).await.map_err(advise_on_unreachable_machine)?;
-            self.locks.borrow_mut().push(session);
+            let session = self.ssh.hold_lock(ssh_host(node), &sessions, self.deadline(SHORT_WAIT)).await;
+            sessions.push(session.map_err(advise_on_unreachable_machine)?);
         }
-        Ok(locks)
+        self.locks.replace(sessions);
+        Ok(MachineLocks(&self.locks))
     }
 
     fn check_locks(&self) -> Result<(), Error> {
@@ -284,11 +318,11 @@ impl<'a> RemoteSite<'a> {
     async fn observe(&self) -> Result<ClusterState, Error> {
         let observed = Box::pin(self.admin()?.observe()).await.map_err(classify)?;
         if let Some(reason) = observed.view.directory_outage() {
-            return Err(Error::unreachable(reason));
+            return Err(Error::unreachable(reason).with_evidence(Evidence::Outage));
         }
 
         match concur::apply::plan(self.deployment.system(), &observed) {
-            Ok(apply) => Ok(ClusterState { view: observed.view, apply }),
+            Ok(apply) => Ok(ClusterState { view: observed.view, used_bytes: observed.used_bytes, apply }),
             Err(apply::Error::NotReady(reason)) => Err(Error::unreachable(reason)),
             Err(error) => Err(Error::from(admin::Error::from(error)).with_context("the file cannot be applied to this cluster")),
         }
@@ -360,15 +394,29 @@ pub(super) fn read_report(node: &NodeIdentity, output: Output) -> Result<Install
         _ => return Err(Error::failed(format!("the installer has failed on {host}: {}", output.reason))),
     }
 
-    // A login script may print before the installer does.
-    let start = output.stdout.rfind("\n{").unwrap_or(0);
-    let report = serde_json::from_str::<InstallReport>(&output.stdout[start..]).ok().filter(|report| report.node == *name);
-    report.ok_or_else(|| Error::failed(format!("{host} has sent no report about {name}. Check that --ssh passes on the command's output")))
+    // A login script may print before and after the installer, even on the same line.
+    let read_at = |start: usize| serde_json::Deserializer::from_str(&output.stdout[start..]).into_iter::<InstallReport>().next()?.ok();
+    let mut reports = output.stdout.rmatch_indices('{').filter_map(|(start, _)| read_at(start));
+    reports.find(|report| report.node == *name).ok_or_else(|| {
+        Error::failed(format!("{host} has sent no report about {name}: {}", output.reason))
+            .with_advice("Check that --ssh passes on the command's output, and that the login runs the command")
+    })
 }
 
 /// Treats the faults that a rollout can outlast or repair, such as expired certificates, as an unreachable cluster.
 fn classify(error: admin::Error) -> Error {
-    if error.is_transient() || error.has_found_tls_fault() { Error::unreachable(error.to_string()) } else { error.into() }
+    if !error.is_transient() && !error.has_found_tls_fault() {
+        return error.into();
+    }
+
+    let evidence = match error.downcast_ref::<ConnectFailure>().map(|failure| failure.cause) {
+        Some(ConnectCause::Starting) => Evidence::Outage,
+        _ if error.kind() == admin::ErrorKind::NoQuorum => Evidence::Outage,
+        _ if error.has_found_tls_fault() => Evidence::Unknown,
+        Some(_) => Evidence::NoAnswer,
+        None => Evidence::Unknown,
+    };
+    Error::unreachable(error.to_string()).with_evidence(evidence)
 }
 
 fn identity_of(listed: &NodeView) -> NodeIdentity {

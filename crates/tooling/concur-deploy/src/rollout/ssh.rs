@@ -3,7 +3,8 @@
 //! ssh joins a command's words, and hands them to a remote shell. They are therefore constants, and everything that varies travels in
 //! the bundle, on standard input.
 
-use super::lock::{ACQUIRED_LINE, HEARTBEAT_INTERVAL, format_heartbeat, is_confirmed};
+use super::lock::{ACQUIRED_LINE, HEARTBEAT_INTERVAL, find_holder_id, format_heartbeat, is_confirmed, without_holder_id};
+use super::quotation::{is_from_terminal, quote_streams};
 use crate::Error;
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,8 +16,6 @@ use std::time::{Duration, Instant, SystemTime};
 const LOCK: &[&str] = &["concur", "bundle", "lock"];
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
-/// How many of the last lines of standard error a message quotes.
-const QUOTED_LINES_MAX: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The exit code of ssh itself, when it cannot connect or log in.
@@ -25,6 +24,8 @@ const SSH_FAILURE: i32 = 255;
 const COMMAND_NOT_FOUND: i32 = 127;
 /// The exit code of a `concur` that lacks the command or a flag.
 const USAGE_ERROR: i32 = 64;
+/// The highest other exit code of the commands that a rollout runs.
+const OWN_CODE_MAX: i32 = 7;
 
 #[derive(Debug)]
 pub(super) struct Ssh {
@@ -38,7 +39,7 @@ pub(super) struct Ssh {
 pub(super) struct Output {
     pub(super) code: i32,
     pub(super) stdout: String,
-    /// The end of its standard error, or else its exit code.
+    /// The end of what it has printed, or else its exit code.
     pub(super) reason: String,
 }
 
@@ -46,6 +47,8 @@ pub(super) struct Output {
 #[derive(Debug)]
 pub(super) struct LockSession {
     host: String,
+    /// An earlier release prints none.
+    holder_id: Option<String>,
     process: Process,
     acquired_at: SystemTime,
     /// The heartbeats end with it.
@@ -82,8 +85,8 @@ impl Ssh {
         }
     }
 
-    /// Takes a machine's lock. It fails if another rollout has it.
-    pub(super) async fn hold_lock(&self, host: &str, deadline: Instant) -> Result<LockSession, Error> {
+    /// Takes a machine's lock. It fails if another rollout has it, or one of this rollout's `sessions`.
+    pub(super) async fn hold_lock(&self, host: &str, sessions: &[LockSession], deadline: Instant) -> Result<LockSession, Error> {
         // A thread sends them, because a question at the terminal blocks this one.
         let (sender, receiver) = mpsc::channel();
         let mut process = self.spawn(host, LOCK, move |mut stdin| {
@@ -94,12 +97,28 @@ impl Ssh {
             }
         })?;
 
-        while !read_text(&process.stdout).is_ok_and(|text| text.contains(ACQUIRED_LINE)) {
-            if let Some(output) = self.poll(&mut process, host, LOCK, deadline).await? {
-                return Err(Error::failed(format!("cannot lock {host}: {}", output.reason)));
+        let greeting = loop {
+            if let Some(text) = read_text(&process.stdout).ok().filter(|text| text.contains(ACQUIRED_LINE)) {
+                break text;
             }
+            if let Some(output) = self.poll(&mut process, host, LOCK, deadline).await? {
+                return Err(self.lock_error(host, &output, sessions));
+            }
+        };
+        let holder_id = find_holder_id(&greeting).map(String::from);
+        Ok(LockSession { host: host.into(), holder_id, process, acquired_at: SystemTime::now(), _heartbeats: sender })
+    }
+
+    fn lock_error(&self, host: &str, output: &Output, sessions: &[LockSession]) -> Error {
+        let holder_id = find_holder_id(&output.stdout);
+        match sessions.iter().find(|session| holder_id.is_some() && session.holder_id.as_deref() == holder_id) {
+            Some(session) => Error::invalid(format!(
+                "{} and {host} are the same machine, but a rollout runs one node on each. Correct the members' hosts, or your ssh \
+                 configuration",
+                session.host
+            )),
+            None => Error::failed(format!("cannot lock {}@{host}: {}", self.user, output.reason)),
         }
-        Ok(LockSession { host: host.into(), process, acquired_at: SystemTime::now(), _heartbeats: sender })
     }
 
     /// Starts a command, and gives its standard input to `feed`, on another thread.
@@ -118,17 +137,29 @@ impl Ssh {
     async fn poll(&self, process: &mut Process, host: &str, words: &[&str], deadline: Instant) -> Result<Option<Output>, Error> {
         let Some(output) = process.try_output().map_err(|error| self.run_error(host, error))? else {
             if Instant::now() >= deadline {
-                return Err(Error::unreachable(format!("`{}` has not ended in time on {host}", words.join(" "))));
+                // A login may wait for a person, and say so.
+                let quotation = process.quote();
+                let separator = if quotation.is_empty() { "" } else { ": " };
+                return Err(Error::unreachable(format!("`{}` has not ended in time on {host}{separator}{quotation}", words.join(" "))));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             return Ok(None);
         };
 
-        match output.code {
-            SSH_FAILURE => Err(Error::unreachable(format!("cannot reach {}@{host}: {}", self.user, output.reason))),
-            COMMAND_NOT_FOUND => Err(Error::failed(format!("{host} lacks a program: {}. Install Concur's package there", output.reason))),
-            USAGE_ERROR => Err(Error::failed(format!("concur on {host} is too old for a rollout. Upgrade its package first"))),
-            _ => Ok(Some(output)),
+        let Output { code, reason, .. } = &output;
+        let command = words.join(" ");
+        let user = &self.user;
+        match *code {
+            SSH_FAILURE => Err(Error::unreachable(format!("cannot reach {user}@{host}: {reason}"))),
+            COMMAND_NOT_FOUND => Err(Error::failed(format!("{host} lacks a program: {reason}. Install Concur's package there"))),
+            USAGE_ERROR if is_from_terminal(&output.stdout) => Err(Error::failed(format!(
+                "ssh has given `{command}` a terminal on {host}, through which a bundle cannot pass. Add -T to the program in --ssh"
+            ))),
+            USAGE_ERROR => Err(Error::failed(format!("{host} does not accept `{command}`: {reason}"))
+                .with_advice("If its concur is older than this one, upgrade its package first")),
+            0..=OWN_CODE_MAX => Ok(Some(output)),
+            _ => Err(Error::failed(format!("{user}@{host} has answered `{command}` with the exit code {code}: {reason}"))
+                .with_advice("To log in as another user, pass --ssh-user")),
         }
     }
 
@@ -146,7 +177,11 @@ impl LockSession {
             Ok(None) => "no longer answers",
             _ => "has ended",
         };
-        Err(Error::unreachable(format!("the ssh session that kept other rollouts off {} {fault}", self.host)))
+
+        // Its standard output has only the heartbeats.
+        let quotation = quote_streams("", &read_text(&self.process.stderr).unwrap_or_default());
+        let separator = if quotation.is_empty() { "" } else { ": " };
+        Err(Error::unreachable(format!("the ssh session that kept other rollouts off {} {fault}{separator}{quotation}", self.host)))
     }
 }
 
@@ -172,12 +207,14 @@ impl Process {
     }
 
     fn read_output(&self, status: ExitStatus) -> io::Result<Output> {
-        let errors = read_text(&self.stderr)?;
-        let lines =
-            Vec::from_iter(errors.lines().map(|line| line.trim_start_matches("error: ").trim_end()).filter(|line| !line.is_empty()));
-        let last_lines = &lines[lines.len().saturating_sub(QUOTED_LINES_MAX)..];
-        let reason = if lines.is_empty() { status.to_string() } else { last_lines.join("\n  ") };
+        let quotation = self.quote();
+        let reason = if quotation.is_empty() { status.to_string() } else { quotation };
         Ok(Output { code: status.code().unwrap_or(SSH_FAILURE), stdout: read_text(&self.stdout)?, reason })
+    }
+
+    fn quote(&self) -> String {
+        let stdout = read_text(&self.stdout).unwrap_or_default();
+        quote_streams(&without_holder_id(&stdout), &read_text(&self.stderr).unwrap_or_default())
     }
 }
 

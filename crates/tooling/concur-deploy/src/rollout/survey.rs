@@ -4,6 +4,7 @@ use crate::certificates::NodeIdentity;
 use crate::{Error, InstallReport};
 use concur::apply::Plan;
 use concur_directory::ClusterView;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Clone)]
 pub(super) struct Survey {
@@ -34,6 +35,8 @@ pub(super) struct DepartedMachine {
 #[derive(Debug, Clone)]
 pub(super) struct ClusterState {
     pub(super) view: ClusterView,
+    /// The size of each namespace, by name.
+    pub(super) used_bytes: BTreeMap<String, u64>,
     /// What `concur apply` would do.
     pub(super) apply: Plan,
 }

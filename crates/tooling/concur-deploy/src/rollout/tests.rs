@@ -14,6 +14,7 @@ fn consents_survive_their_text_form() {
         "empty-cluster",
         "outage:@directory",
         "client-certificates",
+        "lower:limits.request_bytes_max",
         "tolerance:default",
         "residency:orders=oregon",
     ] {

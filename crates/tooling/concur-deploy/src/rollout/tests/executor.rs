@@ -1,7 +1,9 @@
 use super::mock_site::{MockSite, World};
-use crate::Error;
 use crate::rollout::executor::Executor;
+use crate::rollout::faults::{Fault, find_faults};
 use crate::rollout::{Risk, RolloutOptions, RolloutPlan, Step, Supervisor};
+use crate::{Error, ErrorKind};
+use concur_directory::health::{Cause, Finding};
 use futures_util::FutureExt;
 
 #[derive(Default)]
@@ -167,4 +169,68 @@ fn cluster_that_stays_down_after_the_loss_of_disks_names_the_recovery() {
 
     let error = run(&MockSite(world.into()), &[]).unwrap_err().to_string();
     assert!(error.contains("The data of db1, db2 is gone") && error.contains("`concur recover`"), "{error}");
+}
+
+/// The fault that a finding about the node db1 and the namespace `orders` is, if any.
+fn fault(cause: Cause) -> Option<Fault> {
+    let finding = Finding::new(cause, "it is broken").at_node("db1").in_namespace("orders");
+    find_faults(&[finding.into()], |node| node == "db1").pop()
+}
+
+fn breaking_restart(node: &str, cause: Cause) -> MockSite {
+    let mut world = World::running("db1 db2 db3").edit("db1 db2 db3", "timeouts");
+    world.consequences.extend(fault(cause).map(|fault| (format!("restart {node}"), fault)));
+    MockSite(world.into())
+}
+
+#[test]
+fn rollout_stops_at_the_first_node_that_makes_the_cluster_worse() {
+    for cause in [Cause::QuotaExceeded, Cause::NoQuorum, Cause::Corrupt, Cause::NodeCutOff, Cause::DiskFull, Cause::WritesStalled] {
+        let site = breaking_restart("db2", cause);
+        let error = run(&site, &[]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unhealthy);
+        assert!(error.to_string().contains("worse after \"restart db2\"") && error.to_string().ends_with("it is broken"), "{error}");
+        assert_eq!(events(&site), "restart db1, restart db2");
+    }
+
+    for cause in [Cause::QuotaLow, Cause::RegionLost, Cause::MoveWaiting] {
+        run(&breaking_restart("db2", cause), &[]).unwrap();
+    }
+}
+
+#[test]
+fn repetition_does_not_spread_a_harmful_edit_but_may_undo_it() {
+    let site = breaking_restart("db1", Cause::QuotaExceeded);
+    run(&site, &[]).unwrap_err();
+    let error = run(&site, &[]).unwrap_err();
+    assert!(error.to_string().ends_with("(--allow outage:orders)"), "{error}");
+    assert_eq!(events(&site), "restart db1");
+
+    for (name, report) in &mut site.0.borrow_mut().machines {
+        report.needs_restart = name == "db1";
+        report.changed = name == "db1";
+    }
+    run(&site, &[]).unwrap_err();
+    assert_eq!(events(&site), "restart db1, restart db1");
+}
+
+#[test]
+fn earlier_and_intended_faults_stop_no_step_but_only_a_serving_cluster_is_a_success() {
+    let with_earlier_fault = |cause| {
+        let world = World::running("db1 db2 db3").edit("db1 db2 db3", "timeouts");
+        MockSite(World { faults: Vec::from_iter(fault(cause)), ..world }.into())
+    };
+    run(&with_earlier_fault(Cause::DiskSlow), &[]).unwrap();
+
+    for (site, allow) in
+        [(with_earlier_fault(Cause::Corrupt), &[][..]), (breaking_restart("db1", Cause::QuotaExceeded), &["clients:orders"])]
+    {
+        // The second run has no step.
+        for _ in 0..2 {
+            let error = run(&site, allow).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Unhealthy);
+            assert!(error.to_string().contains("does not serve"), "{error}");
+            assert_eq!(events(&site), "restart db1, restart db2, restart db3");
+        }
+    }
 }

@@ -9,19 +9,19 @@ fn lock_ends_once_its_heartbeats_fall_silent() {
     let mut output = Vec::new();
 
     hold_until_silent(&directory.path().join("lock"), heartbeats, &mut output, Duration::from_millis(1)).unwrap();
-    assert_eq!(output, format!("{ACQUIRED_LINE}\n").as_bytes());
+    assert!(output.ends_with(format!("\n{ACQUIRED_LINE}\n").as_bytes()));
 }
 
 #[tokio::test]
 async fn session_that_has_ended_no_longer_holds_its_lock() {
     let deadline = Instant::now() + Duration::from_secs(60);
-    let open = async |script: &str| Ssh::new(&format!("sh -c '{script}'"), "root").unwrap().hold_lock("db1", deadline).await;
+    let open = async |script: &str| Ssh::new(&format!("sh -c '{script}'"), "root").unwrap().hold_lock("db1", &[], deadline).await;
 
     let mut session = open(&format!("echo Welcome; echo {ACQUIRED_LINE}; cat")).await.unwrap();
     session.check(SystemTime::now()).unwrap();
 
     let error = open("echo error: another rollout is running >&2; exit 1").await.unwrap_err();
-    assert_eq!(error.to_string(), "cannot lock db1: another rollout is running");
+    assert_eq!(error.to_string(), "cannot lock root@db1: another rollout is running");
 
     let mut result = open(&format!("echo {ACQUIRED_LINE}")).await;
     while let Ok(session) = &mut result {
@@ -33,7 +33,7 @@ async fn session_that_has_ended_no_longer_holds_its_lock() {
 
     // The program may end before its line is read.
     let message = result.unwrap_err().to_string();
-    assert!(message.ends_with("has ended") || message.starts_with("cannot lock db1"), "{message}");
+    assert!(message.ends_with("has ended") || message.starts_with("cannot lock root@db1"), "{message}");
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn echoed_heartbeat_confirms_the_lock_for_half_a_minute() {
 #[tokio::test]
 async fn session_that_runs_without_echoes_no_longer_holds_its_lock() {
     let ssh = Ssh::new(&format!("sh -c 'echo {ACQUIRED_LINE}; exec sleep 600'"), "root").unwrap();
-    let mut session = ssh.hold_lock("db1", Instant::now() + Duration::from_secs(60)).await.unwrap();
+    let mut session = ssh.hold_lock("db1", &[], Instant::now() + Duration::from_secs(60)).await.unwrap();
 
     let error = session.check(SystemTime::now() + Duration::from_secs(31)).unwrap_err();
     assert_eq!(error.to_string(), "the ssh session that kept other rollouts off db1 no longer answers");

@@ -2,6 +2,7 @@
 
 use crate::certificates::NodeIdentity;
 use crate::rollout::executor::Site;
+use crate::rollout::faults::Fault;
 use crate::rollout::survey::{ClusterState, DepartedMachine, Machine, Survey};
 use crate::rollout::{Consent, Risk};
 use crate::test_support::node;
@@ -30,6 +31,10 @@ pub(super) struct World {
     pub(super) outages: BTreeMap<String, String>,
     /// The nodes that run, but do not become ready.
     pub(super) stuck_nodes: BTreeSet<String>,
+    pub(super) used_bytes: BTreeMap<String, u64>,
+    pub(super) faults: Vec<Fault>,
+    /// The fault that follows an event, by the event's text.
+    pub(super) consequences: BTreeMap<String, Fault>,
     pub(super) events: Vec<String>,
     pub(super) notes: Vec<String>,
     /// The change that takes effect, but returns an error.
@@ -99,7 +104,7 @@ impl World {
         }
 
         let apply = concur::apply::plan(&system(&self.members, &self.tables), &observed).unwrap();
-        Ok(ClusterState { view: observed.view, apply })
+        Ok(ClusterState { view: observed.view, used_bytes: self.used_bytes.clone(), apply })
     }
 
     fn start(&mut self, name: &str) {
@@ -112,6 +117,7 @@ impl World {
 
     fn record(&mut self, event: String) -> Result<(), Error> {
         let index = self.events.len();
+        self.faults.extend(self.consequences.remove(&event));
         self.events.push(event);
         if self.failing_event == Some(index) { Err(Error::unreachable("the connection was lost")) } else { Ok(()) }
     }
@@ -178,6 +184,10 @@ impl Site for MockSite {
     async fn find_outages(&self, name: &str, _: &[Consent]) -> Result<Vec<Risk>, Error> {
         let risk = |namespace: &String| Risk { consent: Consent::Outage(namespace.clone()), reason: format!("{namespace} would stop") };
         Ok(Vec::from_iter(self.0.borrow().outages.get(name).map(risk)))
+    }
+
+    async fn find_faults(&self, _: impl Fn(&Fault) -> bool) -> Result<Vec<Fault>, Error> {
+        Ok(self.0.borrow().faults.clone())
     }
 
     async fn plan_apply(&self) -> Result<Plan, Error> {

@@ -1,7 +1,11 @@
 use super::mock_site::World;
+use crate::Error;
+use crate::error::Evidence;
 use crate::rollout::RolloutPlan;
-use crate::rollout::planner::{check_separate_hosts, plan};
+use crate::rollout::outages::explain_loss;
+use crate::rollout::planner::{advise_on_running_nodes, check_separate_hosts, plan};
 use crate::test_support::node;
+use concur_directory::health::quorum_losses;
 
 fn plan_of(mut world: World) -> RolloutPlan {
     plan(&world.survey(), false).unwrap()
@@ -242,4 +246,67 @@ These flags give the consent that the rollout needs:
   --allow client-certificates
       every client will need a certificate";
     assert_eq!(plan_of(world).to_string(), expected);
+}
+
+#[test]
+fn limit_that_would_reject_todays_requests_needs_consent() {
+    let orders = "[[namespace]]\nname = 'orders'\n";
+    let own_quota = "[[namespace]]\nname = 'orders'\nquota_bytes = '1 GiB'\n";
+    let cases: [(&str, &str, &str, &[&str]); 12] = [
+        (orders, orders, "limits.quota_bytes = '1 MiB'", &["clients:orders"]),
+        (orders, orders, "limits.quota_bytes = '2 MiB'", &["clients:orders"]),
+        (orders, orders, "limits.quota_bytes = '3 MiB'", &[]),
+        (own_quota, own_quota, "limits.quota_bytes = '1 MiB'", &[]),
+        (orders, own_quota, "limits.quota_bytes = '1 MiB'", &["clients:orders"]),
+        (orders, orders, "limits.request_bytes_max = 4096", &["lower:limits.request_bytes_max"]),
+        (orders, orders, "limits.request_bytes_max = '4 MiB'", &[]),
+        (orders, orders, "limits.pending_commands_max = 16", &["lower:limits.pending_commands_max"]),
+        (orders, orders, "limits.pending_commands_max = 8192", &[]),
+        (orders, orders, "timeouts.request = '7 ms'", &["lower:timeouts.request"]),
+        (orders, orders, "timeouts.request = '5 s'", &[]),
+        (orders, orders, "limits.batch_bytes_max = 4096", &[]),
+    ];
+    for (applied, desired, setting, consents) in cases {
+        let mut world = World::running("db1 db2 db3").edit("db1 db2 db3", "limits");
+        world.applied_tables = applied.into();
+        world.tables = format!("{desired}[{}", setting.replacen('.', "]\n", 1));
+        world.used_bytes.insert("orders".into(), 2 << 20);
+
+        let plan = plan_of(world);
+        assert_eq!(consents_of(&plan), consents, "{setting}");
+        assert!(consents.iter().all(|consent| plan.to_string().contains(&format!("--allow {consent}"))), "{plan}");
+    }
+}
+
+#[test]
+fn only_a_cluster_that_reports_an_outage_gets_the_advice_to_restart() {
+    let survey = World::running("db1 db2 db3").edit("db1 db2 db3", "timeouts").survey();
+    let advice = |evidence| advise_on_running_nodes(Error::unreachable("failed").with_evidence(evidence), &survey).to_string();
+
+    assert!(advice(Evidence::Outage).contains("systemctl restart"));
+    assert!(advice(Evidence::NoAnswer).contains("firewall") && !advice(Evidence::NoAnswer).contains("restart"));
+    assert_eq!(advice(Evidence::Unknown), "failed");
+}
+
+#[test]
+fn voters_that_are_held_down_are_awaited_and_need_no_consent() {
+    let mut world = World::running("db1 db2 db3 db4").edit("db1 db2 db3 db4", "timeouts");
+    world.tables = "[[namespace]]\nname = 'orders'\nmembers = ['db1', 'db2', 'db3', 'db4']".into();
+    world.applied_tables = world.tables.clone();
+    let mut survey = world.survey();
+    let view = &mut survey.cluster.as_mut().unwrap().view;
+    let orders = view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap();
+    orders.joining = orders.voters.split_off(2);
+    orders.learners = orders.joining.clone();
+
+    let losses = quorum_losses(&Default::default(), view, "db1", concur::find);
+    let loss = losses.into_iter().find(|loss| loss.namespace == "orders").unwrap();
+    let outage = explain_loss(loss.clone(), view);
+    assert!(outage.awaits_promotion && outage.risk.reason.contains("db3, db4 will vote"), "{}", outage.risk.reason);
+
+    let mut view = view.clone();
+    view.nodes.iter_mut().for_each(|node| node.is_reachable = false);
+    assert!(!explain_loss(loss, &view).awaits_promotion);
+
+    assert_eq!(consents_of(&plan(&survey, false).unwrap()), [""; 0]);
 }

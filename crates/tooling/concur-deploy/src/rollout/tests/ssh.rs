@@ -46,7 +46,15 @@ async fn each_fault_of_a_machine_has_its_message() {
     for (script, expected) in [
         ("echo no route >&2; exit 255", "cannot reach root@db1: no route"),
         ("exit 127", "Install Concur's package there"),
-        ("exit 64", "too old for a rollout"),
+        ("echo error: unknown flag >&2; exit 64", "unknown flag. If its concur is older"),
+        (r#"printf "error: reads standard input\r\n"; exit 64"#, "Add -T"),
+        (
+            "echo Log in as ubuntu.; echo Known host added >&2; exit 142",
+            "code 142: Log in as ubuntu.\n  Known host added. To log in as another",
+        ),
+        ("echo This account is not available.; exit 1", "This account is not available."),
+        ("echo Only sftp is allowed", "no report about db1: Only sftp is allowed"),
+        (r#"printf "a\033[2Jb\rc\342\200\256d\n" >&2; exit 255"#, r"a\u{1b}[2Jb\rc\u{202e}d"),
         ("echo error: another cluster >&2; exit 3", "refuses the bundle of db1: another cluster"),
         ("echo {}", "has sent no report about db1"),
     ] {
@@ -57,7 +65,26 @@ async fn each_fault_of_a_machine_has_its_message() {
 }
 
 #[tokio::test]
-async fn report_may_follow_the_output_of_a_login_script() {
-    let output = run_script(r#"echo Welcome; echo "{\"node\": \"db1\", \"changed\": true}""#, "root", "db1", AMPLE_TIME).await.unwrap();
-    assert!(read_report(&node("db1"), output).unwrap().changed);
+async fn report_may_stand_among_the_output_of_login_scripts() {
+    for (before, after) in [(r"Welcome\n", ""), ("Welcome", ""), ("{ {} ", ""), ("", r"\n{} Goodbye")] {
+        let script = format!(r#"printf "{before}{{\"node\": \"db1\", \"changed\": true, \"changes\": [\"{{}}\"]}}{after}""#);
+        let output = run_script(&script, "root", "db1", AMPLE_TIME).await.unwrap();
+        assert!(read_report(&node("db1"), output).unwrap().changed, "{script}");
+    }
+}
+
+#[tokio::test]
+async fn error_does_not_quote_an_echo_of_the_bundle() {
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
+    header.set_size(7);
+    archive.append_data(&mut header, "root-password", &b"s3cret\n"[..]).unwrap();
+    let bundle = archive.into_inner().unwrap();
+
+    // A terminal shows control characters as `cat -v` does.
+    for script in ["cat", "cat -v", "cat >&2"] {
+        let ssh = Ssh::new(&format!("sh -c '{script}'"), "root").unwrap();
+        let output = ssh.run("db1", &[], bundle.clone(), Instant::now() + AMPLE_TIME).await.unwrap();
+        assert_eq!(output.reason, "(output that repeats the bundle is not shown)");
+    }
 }
