@@ -56,6 +56,11 @@ pub(crate) struct EraseArgs {
 
 impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
+        let has_two_logins = self.cluster_user.is_some();
+        self.erase().map_err(|failure| if has_two_logins { failure.without_login_hint() } else { failure })
+    }
+
+    fn erase(self) -> CliResult {
         if let Some(file) = &self.repetition.from {
             let scope = self.keyspace.clone().or(self.namespace_args.namespace.clone());
             let context = RepetitionContext { scope, within: self.within, is_confirmed: self.yes, request: &self.progress.request };

@@ -40,6 +40,8 @@ pub(crate) struct Failure {
     code: u8,
     /// Empty if the command's output already explains the failure.
     message: String,
+    /// The part of the message that suggests `--user`, or empty.
+    login_hint: &'static str,
 }
 
 /// The result of a command.
@@ -51,7 +53,7 @@ impl Failure {
     }
 
     pub(crate) fn new(status: ExitStatus, message: impl Into<String>) -> Self {
-        Self { code: status as u8, message: message.into() }
+        Self { code: status as u8, message: message.into(), login_hint: "" }
     }
 
     /// Creates a failure without a message, for commands whose output already explains it.
@@ -72,6 +74,11 @@ impl Failure {
         Self { message: format!("{context}: {}", self.message), ..self }
     }
 
+    /// This failure, for a command in which another flag than `--user` may have given the refused login.
+    pub(crate) fn without_login_hint(self) -> Self {
+        Self { message: self.message.replacen(self.login_hint, "", 1), login_hint: "", ..self }
+    }
+
     pub(crate) fn print_and_exit_code(self) -> ExitCode {
         if !self.message.is_empty() {
             print_message(MessageKind::Error, &self.message);
@@ -90,12 +97,12 @@ impl From<admin::Error> for Failure {
             ErrorKind::Unhealthy => ExitStatus::Unhealthy,
             _ => ExitStatus::Failure,
         };
-        let next_step = match error.error_cause() {
+        let login_hint = match error.error_cause() {
             ErrorCause::MissingUser => "; this needs a login, so pass --user NAME, or set CONCUR_USER=NAME:PASSWORD",
             ErrorCause::PermissionDenied => "; pass another --user, or ask an administrator for the permission",
             _ => "",
         };
-        Self::new(status, format!("{error}{next_step}"))
+        Self { login_hint, ..Self::new(status, format!("{error}{login_hint}")) }
     }
 }
 
@@ -104,6 +111,7 @@ impl From<concur_deploy::Error> for Failure {
         let status = match error.kind() {
             concur_deploy::ErrorKind::InvalidInput => ExitStatus::InvalidInput,
             concur_deploy::ErrorKind::Unreachable => ExitStatus::Unreachable,
+            concur_deploy::ErrorKind::Unhealthy => ExitStatus::Unhealthy,
             _ => ExitStatus::Failure,
         };
         Self::new(status, error.to_string())
@@ -114,7 +122,7 @@ impl From<concur_deploy::Error> for Failure {
 pub(crate) fn from_exit_code(code: i32) -> CliResult {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
-        Ok(code) => Err(Failure { code, message: String::new() }),
+        Ok(code) => Err(Failure { code, message: String::new(), login_hint: "" }),
         Err(_) => Err(Failure::without_message(ExitStatus::Failure)),
     }
 }
