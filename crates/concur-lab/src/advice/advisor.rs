@@ -10,8 +10,8 @@ use super::result::{Advice, Alternative, ClientLatency, NamespaceAdvice, Verdict
 use super::steps::Setup;
 use super::topology::Topology;
 use crate::SearchSpace;
-use crate::commands::command;
-use crate::survival::EITHER_REGION_VOTERS;
+use crate::model::survival::EITHER_REGION_VOTERS;
+use crate::output::commands::command;
 use concur::Execution;
 use concur_base::CommitPath;
 use concur_measure::ClusterMeasurements;

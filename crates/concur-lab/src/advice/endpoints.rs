@@ -3,8 +3,8 @@
 use super::findings::{Finding, saturation};
 use super::profile::{Demand, Profile, REQUESTS_MIN};
 use super::topology::Topology;
-use crate::commands::{command, flag};
-use crate::text::join_list;
+use crate::model::text::join_list;
+use crate::output::commands::{command, flag};
 use concur_base::MemberState;
 use concur_measure::{ClusterMeasurements, NodeMeasurements};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,9 +5,9 @@
 use super::alternatives::ChangeKind;
 use super::result::{Advice, NamespaceAdvice};
 use super::steps::{Step, with_first_leader};
-use crate::cluster_kind::{has_fixed_members, primary_name};
-use crate::file_edit::{EditError, edit_file};
-use crate::search_space::DEFAULT_NAMESPACE;
+use crate::model::cluster_kind::{has_fixed_members, primary_name};
+use crate::model::search_space::DEFAULT_NAMESPACE;
+use crate::output::file_edit::{EditError, edit_file};
 use concur::directory::Survival;
 use concur::{DecisionMaking, Namespace, Quorums, System};
 use concur_directory::shard_names::keyspace_of_shard;

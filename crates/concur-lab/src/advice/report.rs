@@ -4,7 +4,7 @@ use super::model::Model;
 use super::profile::Profile;
 use super::result::{ClientLatency, NamespaceAdvice};
 use super::topology::Topology;
-use crate::captioned::Captioned;
+use crate::output::captioned::Captioned;
 use crate::{CandidateResult, Conditions, FIGURES, RankedCandidate, Search, SearchSpace, run_trial};
 use concur_charts::{Page, RegionLatencies, Row, Section};
 use concur_measure::ClusterMeasurements;

@@ -1,6 +1,6 @@
 //! A namespace's [`Setup`], and the [`Step`]s from one setup to another.
 
-use crate::commands::{command, flag, quorums_command};
+use crate::output::commands::{command, flag, quorums_command};
 use concur::Quorums;
 use concur_directory::QuorumChoice;
 use serde::Serialize;

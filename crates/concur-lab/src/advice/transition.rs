@@ -4,7 +4,7 @@
 
 use super::profile::Profile;
 use super::steps::{Setup, Step};
-use crate::search_space::DEFAULT_NAMESPACE;
+use crate::model::search_space::DEFAULT_NAMESPACE;
 use concur_directory::apply::{Action, ClusterSpec, DesiredGroup, DesiredNamespace, PlanError, Voters, plan_changes};
 use concur_directory::{NewNode, QuorumChoice};
 use concur_measure::ClusterMeasurements;

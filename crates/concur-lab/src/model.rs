@@ -1,0 +1,29 @@
+//! The model: a scenario's regions and candidates, their closed-form latencies, and one simulated run of a candidate.
+
+pub(crate) mod areas;
+pub(crate) mod candidate;
+pub(crate) mod client_places;
+pub(crate) mod closed_forms;
+pub(crate) mod cluster_kind;
+pub(crate) mod demonstration;
+pub(crate) mod design;
+pub(crate) mod distribution;
+pub(crate) mod downscale;
+pub(crate) mod fault;
+pub(crate) mod objective;
+pub(crate) mod observers;
+pub(crate) mod own_formula;
+pub(crate) mod parallel;
+pub(crate) mod placements;
+pub(crate) mod probes;
+pub(crate) mod quorum_choices;
+pub(crate) mod region_names;
+pub(crate) mod region_table;
+pub(crate) mod search_space;
+pub(crate) mod subjects;
+pub(crate) mod survival;
+pub(crate) mod text;
+pub(crate) mod timeouts;
+pub(crate) mod trial;
+pub(crate) mod volume_choice;
+pub(crate) mod zones;
