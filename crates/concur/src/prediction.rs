@@ -13,7 +13,7 @@ use crate::system::group_spec::GroupSpec;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::validation::placement::Placements;
 use crate::{Execution, Fanout, Member, Network, RoundTripSource, RoundTrips, System, Transport};
-use concur_base::{CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
+use concur_base::{CommitPath, DirectWrite, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
 use concur_directory::Survival;
 use concur_regions::canonical_name;
 use serde::{Serialize, Serializer};
@@ -312,11 +312,20 @@ fn predict_latencies(
     };
     let rtt_matrix: Vec<Vec<Duration>> = rtt_matrix.iter().map(voter_rtts).collect();
     let direct_latency = |leader: usize, site: usize| {
-        // The other voters can confirm a write only after the leader's commit notice, which may use up the gain.
-        let leader_round = nearest_quorum_rtt(quorums, Phase::Accept, &rtt_matrix[leader]);
+        let [from_leader, from_origin] = [leader, site].map(|from| Vec::from_iter(rtt_matrix[from].iter().copied().map(to_nanos)));
+        let write = DirectWrite {
+            from_leader: &from_leader,
+            from_origin: &from_origin,
+            origin: site,
+            leader_round: to_nanos(nearest_quorum_rtt(quorums, Phase::Accept, &rtt_matrix[leader])),
+            is_thrifty: group.volume == Fanout::Thrifty,
+        };
+        let arrivals = Vec::from_iter((0..rtt_matrix.len()).map(|voter| from_nanos(write.vote_arrival(voter))));
+        let commit = from_nanos(write.commit_latency(to_nanos(nearest_quorum_rtt(quorums, Phase::Accept, &arrivals))));
+
+        // Waiting for confirmations may use up the gain.
         let confirmers = sites().filter(|&voter| group.execution == Execution::Everywhere && voter != site);
-        let last_confirmation = confirmers.map(|voter| leader_round.saturating_add(circuit(&rtt_matrix, site, leader, voter))).max();
-        let commit = direct_vote_latency(quorums, group.volume, &rtt_matrix, leader, site);
+        let last_confirmation = confirmers.map(|voter| from_nanos(write.confirmation_arrival(voter))).max();
         commit.max(last_confirmation.unwrap_or_default().saturating_sub(confirmation_delay(site)))
     };
     let formula = group.strategy.0.latency_formula();
@@ -370,22 +379,13 @@ fn predict_latencies(
     prediction.leader_preferred = traits.has_leader && preferred_leader.is_some();
 }
 
-/// The time for one message after the other, from `a` to `b`, to `c`, and back to `a`.
-fn circuit(rtt: &[Vec<Duration>], a: usize, b: usize, c: usize) -> Duration {
-    (rtt[a][b] + rtt[b][c] + rtt[c][a]) / 2
+/// Whole nanoseconds add up without rounding errors.
+fn to_nanos(duration: Duration) -> f64 {
+    duration.as_nanos() as f64
 }
 
-/// The latency of a write that travels from `site` to the leader, on to the voters, and from each of them straight back.
-fn direct_vote_latency(quorums: &QuorumSystem, volume: Fanout, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
-    let leader_round = nearest_quorum_rtt(quorums, Phase::Accept, &rtt[leader]);
-    let vote_arrival = |voter: usize| {
-        let is_asked = volume == Fanout::Broadcast || voter == site || rtt[leader][voter] <= leader_round;
-        if is_asked { circuit(rtt, site, leader, voter) } else { Duration::MAX }
-    };
-    let arrivals: Vec<Duration> = (0..rtt.len()).map(vote_arrival).collect();
-
-    // The origin needs the entry itself, and may still learn of the commit from the leader first.
-    nearest_quorum_rtt(quorums, Phase::Accept, &arrivals).clamp(rtt[site][leader], rtt[site][leader].saturating_add(leader_round))
+fn from_nanos(nanos: f64) -> Duration {
+    Duration::from_nanos(nanos as u64)
 }
 
 /// Returns each member's round trip to its nearest quorum, which bounds the write latency of every strategy from below.

@@ -11,7 +11,7 @@ use crate::model::search_space::SearchSpace;
 use crate::model::text::to_ms;
 use crate::model::zones::ZONES_PER_REGION;
 use concur::{DecisionMaking, Execution, Fanout, Level, Objective, Order, Quorums};
-use concur_base::{CommitPath, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_base::{CommitPath, DirectWrite, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 
 /// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
 const TIE_BREAK_WEIGHT: f64 = 0.01;
@@ -526,15 +526,11 @@ impl ReplicaRtts {
             return self.commit_ms(candidate.strategy.0.traits.delay, entry_replica, space.conflict_rate(candidate)) + confirmation_ms;
         }
 
-        // The other replicas can confirm a write only after the leader's commit notice.
-        let (from_leader, from_origin) = (&self.rtts_between[self.leader], &self.rtts_between[entry_replica]);
+        let write = self.direct_write(space, entry_replica);
         let must_confirm =
-            |&other: &usize| self.execution == Execution::Everywhere && other != entry_replica && from_leader[other].is_finite();
-        let confirmed_ms = |other: usize| {
-            self.quorum_ms(Phase::Accept, self.leader) + (from_leader[entry_replica] + from_leader[other] + from_origin[other]) / 2.0
-        };
+            |&other: &usize| self.execution == Execution::Everywhere && other != entry_replica && write.from_leader[other].is_finite();
         let direct_ms = self.direct_commit_ms(space, entry_replica) + confirmation_ms;
-        (0..self.replica_count).filter(must_confirm).map(confirmed_ms).fold(direct_ms, f64::max)
+        (0..self.replica_count).filter(must_confirm).map(|other| write.confirmation_arrival(other)).fold(direct_ms, f64::max)
     }
 
     /// The round trip to the leader, and the leader's own to an accept quorum.
@@ -542,13 +538,21 @@ impl ReplicaRtts {
         self.rtts_between[replica][self.leader] + self.quorum_ms(Phase::Accept, self.leader)
     }
 
-    /// A write travels to the leader, on to the voters, and from each of them straight back to its origin.
+    fn direct_write(&self, space: &SearchSpace<'_>, origin: usize) -> DirectWrite<'_> {
+        DirectWrite {
+            from_leader: &self.rtts_between[self.leader],
+            from_origin: &self.rtts_between[origin],
+            origin,
+            leader_round: self.quorum_ms(Phase::Accept, self.leader),
+            is_thrifty: space.volume.fanout() == Fanout::Thrifty,
+        }
+    }
+
     fn direct_commit_ms(&self, space: &SearchSpace<'_>, origin: usize) -> f64 {
-        let (from_leader, from_origin) = (&self.rtts_between[self.leader], &self.rtts_between[origin]);
-        let reach_ms = if space.volume.fanout() == Fanout::Thrifty { self.quorum_ms(Phase::Accept, self.leader) } else { f64::INFINITY };
+        let write = self.direct_write(space, origin);
         let mut vote_ms = [f64::INFINITY; REPLICAS_MAX];
-        for voter in (0..self.replica_count).filter(|&voter| voter == origin || from_leader[voter] <= reach_ms) {
-            vote_ms[voter] = (from_leader[origin] + from_leader[voter] + from_origin[voter]) / 2.0;
+        for (voter, arrival_ms) in vote_ms[..self.replica_count].iter_mut().enumerate() {
+            *arrival_ms = write.vote_arrival(voter);
         }
 
         let quorum_ms = match self.shape {
@@ -561,7 +565,7 @@ impl ReplicaRtts {
                 vote_ms.get(accept.wrapping_sub(1)).copied().unwrap_or(f64::INFINITY)
             }
         };
-        quorum_ms.max(from_leader[origin]).min(self.via_leader_ms(origin))
+        write.commit_latency(quorum_ms)
     }
 
     /// A strong read under a leader: the faster of its read index and a quorum read. The latter also waits until the last write that the

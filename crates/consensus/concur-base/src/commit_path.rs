@@ -61,6 +61,47 @@ impl CommitPath {
     }
 }
 
+/// A write under direct votes. It travels from its origin to the leader, on to the voters, and from each of them straight back.
+///
+/// All times have one unit, which the caller chooses.
+#[derive(Debug, Clone, Copy)]
+pub struct DirectWrite<'a> {
+    /// The round-trip time from the leader to each replica.
+    pub from_leader: &'a [f64],
+    /// The round-trip time from the origin to each replica.
+    pub from_origin: &'a [f64],
+    /// The index of the replica that receives the write from its client.
+    pub origin: usize,
+    /// The round-trip time from the leader to its nearest accept quorum.
+    pub leader_round: f64,
+    /// Whether the leader sends the write only to that quorum and to the origin.
+    pub is_thrifty: bool,
+}
+
+impl DirectWrite<'_> {
+    /// When a voter's vote reaches the origin; infinite if the leader does not ask that voter.
+    pub fn vote_arrival(&self, voter: usize) -> f64 {
+        let is_asked = !self.is_thrifty || voter == self.origin || self.from_leader[voter] <= self.leader_round;
+        if is_asked { self.circuit(voter) } else { f64::INFINITY }
+    }
+
+    /// When the origin knows that the write is committed, given when it has the votes of an accept quorum.
+    pub fn commit_latency(&self, quorum_arrival: f64) -> f64 {
+        // The origin needs the entry itself, and may still learn of the commit from the leader first.
+        let leader_trip = self.from_leader[self.origin];
+        quorum_arrival.max(leader_trip).min(leader_trip + self.leader_round)
+    }
+
+    /// When the origin learns that another voter has applied the write, which that voter does only after the leader's commit notice.
+    pub fn confirmation_arrival(&self, voter: usize) -> f64 {
+        self.leader_round + self.circuit(voter)
+    }
+
+    fn circuit(&self, voter: usize) -> f64 {
+        (self.from_leader[self.origin] + self.from_leader[voter] + self.from_origin[voter]) / 2.0
+    }
+}
+
 /// The round-trip time to the nearest quorum, given the round-trip time to each replica; [`Duration::MAX`] if there is no quorum.
 pub fn nearest_quorum_rtt(quorums: &QuorumSystem, phase: Phase, rtt_row: &[Duration]) -> Duration {
     let mut replicas_by_rtt: Vec<(Duration, ReplicaId)> =
