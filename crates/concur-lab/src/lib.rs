@@ -47,6 +47,7 @@ mod search;
 
 pub use model::areas::area_finding;
 pub use model::candidate::Candidate;
+pub use model::cost::MonthlyCost;
 pub use model::demonstration::{Demonstration, Transcript, demonstrate};
 pub use model::distribution::Sample;
 pub use model::fault::Fault;
@@ -64,7 +65,6 @@ pub use output::search_result::{SearchResult, VerdictTable};
 pub use search::candidate_result::CandidateResult;
 pub use search::choice::DepartureKind;
 pub use search::comparison::Comparison;
-pub use search::cost::MonthlyCost;
 pub use search::curve::{Axis, Crossover, Curve, Metric};
 pub use search::departures::Departure;
 pub use search::evaluation::Evaluation;

@@ -5,6 +5,7 @@ pub(crate) mod candidate;
 pub(crate) mod client_places;
 pub(crate) mod closed_forms;
 pub(crate) mod cluster_kind;
+pub(crate) mod cost;
 pub(crate) mod demonstration;
 pub(crate) mod design;
 pub(crate) mod distribution;

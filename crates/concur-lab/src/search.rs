@@ -4,7 +4,6 @@ pub(crate) mod baseline;
 pub(crate) mod candidate_result;
 pub(crate) mod choice;
 pub(crate) mod comparison;
-pub(crate) mod cost;
 pub(crate) mod curve;
 pub(crate) mod departures;
 pub(crate) mod deployment;

@@ -1,8 +1,8 @@
 //! `SearchResult` is the owned, serialisable summary of a search.
 
+use crate::model::cost::MonthlyCost;
 use crate::model::search_space::DEFAULT_NAMESPACE;
 use crate::output::commands::ClusterCommands;
-use crate::search::cost::MonthlyCost;
 use crate::search::curve::Crossover;
 use crate::search::departures::Departure;
 use crate::search::layout::SizedKeyspace;

@@ -83,12 +83,6 @@ impl<'s> Comparison<'s> {
         notes
     }
 
-    /// The space and the chosen candidate of each namespace, the default one first.
-    pub(crate) fn namespace_results(&self) -> impl Iterator<Item = (&SearchSpace<'s>, &CandidateResult)> {
-        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
-        std::iter::once((&self.space, self.best())).chain(others)
-    }
-
     /// The sentences of all namespaces, [merged](merge_sentences) where they are equal.
     pub(crate) fn merge_for_namespaces<I: IntoIterator<Item = String>>(
         &self,

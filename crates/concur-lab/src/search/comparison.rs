@@ -1,13 +1,13 @@
 //! `Comparison` holds every run of a search.
 
+use crate::model::cost::MonthlyCost;
 use crate::model::placements::RankedCandidate;
 use crate::model::search_space::SearchSpace;
 use crate::search::baseline::Baseline;
-use crate::search::candidate_result::CandidateResult;
-use crate::search::cost::MonthlyCost;
+use crate::search::candidate_result::{CandidateResult, mean_of};
 use crate::search::curve::{AXES, Axis, Crossover, Curve};
 use crate::search::deployment;
-use crate::search::namespaces::{Assignment, node_regions};
+use crate::search::namespaces::{Assignment, has_own_load, node_regions, sized_node_regions};
 use crate::search::successive_halving::{Runner, SearchError};
 use std::sync::OnceLock;
 
@@ -93,6 +93,12 @@ impl<'s> Comparison<'s> {
         self.space.cluster_cost(self.best(), &self.assignments, self.keyspace_nodes.len())
     }
 
+    /// The space and the chosen candidate of each namespace, the default one first.
+    pub(crate) fn namespace_results(&self) -> impl Iterator<Item = (&SearchSpace<'s>, &CandidateResult)> {
+        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
+        std::iter::once((&self.space, self.best())).chain(others)
+    }
+
     pub(crate) fn node_regions(&self) -> Vec<usize> {
         node_regions(&self.space, &self.best().ranked.candidate, &self.assignments)
     }
@@ -124,5 +130,19 @@ impl<'s> Comparison<'s> {
             self.curves.push(curve);
         }
         Ok(())
+    }
+}
+
+impl SearchSpace<'_> {
+    /// The cost of a cluster with this default namespace. Namespaces share its nodes, and those with their own load add traffic.
+    pub(crate) fn cluster_cost(&self, default: &CandidateResult, assignments: &[Assignment<'_>], node_count_min: usize) -> MonthlyCost {
+        let bytes_per_second = |space: &SearchSpace<'_>, result: &CandidateResult| {
+            mean_of(&result.now, |trial| trial.far_bytes * space.billed_rate(1.0, trial.throughput))
+        };
+        let others = assignments.iter().filter(|other| has_own_load(&other.space));
+        let other_bytes: f64 = others.map(|other| bytes_per_second(&other.space, &other.result)).sum();
+
+        let node_count = sized_node_regions(self, &default.ranked.candidate, assignments).len().max(node_count_min);
+        self.price(node_count, bytes_per_second(self, default) + other_bytes)
     }
 }

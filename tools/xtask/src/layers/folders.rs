@@ -1,6 +1,7 @@
 //! Tests that the tree shows the architecture: a crate's folder is its layer, and a capability's files are together.
 
 use super::dependencies;
+use super::module_graph::{ReExports, dependency_graph};
 use crate::packages::{package_dir, package_dirs};
 use crate::shell::{read_file, repository_root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,8 @@ const SHARED_CRATE: &str = "concur-proto";
 const GROUPED_FOLDERS: [(&str, &str); 5] =
     [("concur-directory", "src"), ("concur-client", "src/admin"), ("concur-client", "src"), ("concur-cli", "src"), ("concur", "src")];
 const TOP_MODULES_MAX: usize = 25;
+/// The lab's folders, from the lowest.
+const LAB_LAYERS: [&str; 4] = ["model", "search", "output", "advice"];
 
 /// The index in [`LAYERS`] of each internal crate.
 fn layers() -> BTreeMap<String, usize> {
@@ -67,6 +70,21 @@ fn upward_edge_is_detected() {
     dependencies.get_mut("concur-directory").unwrap().insert("concur-tls".into());
     dependencies.get_mut("concur-server").unwrap().insert("concur-client".into());
     assert_eq!(find_upward_edges(&layers(), &dependencies), ["concur-directory -> concur-tls", "concur-server -> concur-client"]);
+}
+
+#[test]
+fn no_module_of_the_lab_uses_a_higher_layer() {
+    let layer_of = |module: &str| {
+        let folder = module.split("::").next();
+        LAB_LAYERS.iter().position(|layer| Some(*layer) == folder).unwrap_or_else(|| panic!("`{module}` is in no layer of the lab"))
+    };
+
+    let graph = dependency_graph(&package_dir("concur-lab").unwrap().join("src"), ReExports::Skipped);
+    for (module, used_modules) in graph.iter().filter(|(module, _)| !module.is_empty()) {
+        for used in used_modules.iter().filter(|used| !used.is_empty()) {
+            assert!(layer_of(used) <= layer_of(module), "{module} -> {used}");
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! The monthly cost of nodes and of the traffic between regions.
 
 use crate::model::search_space::SearchSpace;
-use crate::search::candidate_result::{CandidateResult, mean_of};
-use crate::search::namespaces::{Assignment, has_own_load, sized_node_regions};
 
 /// Cloud providers count 730 hours.
 const MONTH_S: f64 = 730.0 * 3_600.0;
@@ -29,19 +27,7 @@ impl SearchSpace<'_> {
         self.price(member_count * self.node_sets, bytes_per_second)
     }
 
-    /// The cost of a cluster with this default namespace. Namespaces share its nodes, and those with their own load add traffic.
-    pub(crate) fn cluster_cost(&self, default: &CandidateResult, assignments: &[Assignment<'_>], node_count_min: usize) -> MonthlyCost {
-        let bytes_per_second = |space: &SearchSpace<'_>, result: &CandidateResult| {
-            mean_of(&result.now, |trial| trial.far_bytes * space.billed_rate(1.0, trial.throughput))
-        };
-        let others = assignments.iter().filter(|other| has_own_load(&other.space));
-        let other_bytes: f64 = others.map(|other| bytes_per_second(&other.space, &other.result)).sum();
-
-        let node_count = sized_node_regions(self, &default.ranked.candidate, assignments).len().max(node_count_min);
-        self.price(node_count, bytes_per_second(self, default) + other_bytes)
-    }
-
-    fn price(&self, node_count: usize, bytes_per_second: f64) -> MonthlyCost {
+    pub(crate) fn price(&self, node_count: usize, bytes_per_second: f64) -> MonthlyCost {
         let prices = self.scenario.prices;
         // An empty sum is a negative zero.
         let gigabytes = bytes_per_second.abs() * MONTH_S / 1e9;
