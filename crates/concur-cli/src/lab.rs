@@ -445,7 +445,7 @@ fn details_text(comparison: &Comparison<'_>, result: &SearchResult) -> String {
 
 fn search_failure(error: SearchError) -> Failure {
     match error {
-        SearchError::Invalid(error) => Failure::new(ExitStatus::InvalidInput, error.message()),
+        SearchError::Invalid(error) | SearchError::Overload(error) => Failure::new(ExitStatus::InvalidInput, error.message()),
         error => Failure::new(ExitStatus::Failure, error.to_string()),
     }
 }

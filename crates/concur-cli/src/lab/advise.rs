@@ -145,7 +145,7 @@ impl AdviseArgs {
             let outcome = match (measured, after.get(name)) {
                 (Some((before_ms, after_ms)), _) => format!("measured {after_ms:.0} ms, a gain of {:.0} ms", before_ms - after_ms),
                 (None, Some(after)) if after.present.is_some() => "too few requests to measure the result".into(),
-                (None, Some(after)) => format!("not measured: {}", after.summary.trim_start_matches("no advice: ")),
+                (None, Some(after)) => format!("not measured: {}", after.obstacle.as_ref().unwrap_or(&after.summary)),
                 (None, None) => "not measured".into(),
             };
             text +=

@@ -58,11 +58,14 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
     });
     let advise_namespace = |(rank, (name, views)): (usize, (&str, Vec<_>))| {
         let mut advice = NamespaceAdvice { namespace: name.into(), findings: unsuitable_uses(&views), ..NamespaceAdvice::default() };
+        let mut has_distant_clients = false;
         let result = Profile::of(&topology, &views, measurements.rules.get(name)).and_then(|profile| {
             if measurements.rules.get(name).is_some_and(|rules| rules.has_local_reads) {
                 return Err("it has local reads, which the model lacks; `concur status` warns if they do not pay".into());
             }
-            advice.findings.extend(access_findings(&topology, &profile, measurements));
+            let distant_clients = Vec::from_iter(access_findings(&topology, &profile, measurements));
+            has_distant_clients = !distant_clients.is_empty();
+            advice.findings.extend(distant_clients);
             if !describe_present(&mut advice, &profile, &views) {
                 return Ok(());
             }
@@ -79,8 +82,8 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
         });
         if let Err(reason) = result {
             advice.conclude(Verdict::Declined, format!("no advice: {reason}"));
+            advice.obstacle = Some(reason);
         }
-        let has_distant_clients = advice.findings.iter().any(|finding| ["observer", "distant-endpoints"].contains(&finding.kind));
         if has_distant_clients && matches!(advice.verdict, Verdict::NothingToGain | Verdict::TooFewRequests) {
             advice.summary += "; but some clients could use a nearer member";
         }

@@ -25,6 +25,9 @@ pub struct NamespaceAdvice {
     pub verdict: Verdict,
     /// The conclusion and its reason, in one line.
     pub summary: String,
+    /// Why the advisor has [declined](Verdict::Declined), if it has.
+    #[serde(skip)]
+    pub obstacle: Option<String>,
     /// The only epoch in which the advice is valid.
     pub epoch: u64,
     /// `None` unless the namespace is healthy and at rest.

@@ -2,7 +2,7 @@
 
 use crate::model::search_space::SearchSpace;
 use concur::{DecisionMaking, Level, Network, Quorums, System};
-use concur_base::{CommitPath, Phase, ReplicaSet};
+use concur_base::{CommitPath, Family, Phase, ReplicaSet};
 
 /// The smallest quorum that the search tries. A single voter would commit or read alone.
 const QUORUM_SIZE_MIN: usize = 2;
@@ -52,7 +52,10 @@ fn are_valid(quorums: Quorums, strategy: DecisionMaking, count: usize) -> bool {
         Quorums::Counts { .. } => {
             let system =
                 System { quorum_size: count, decision_making: strategy, quorums, network: Network::InProcess, ..System::default() };
-            system.validate().is_ok_and(|report| report.warnings.iter().all(|warning| warning.code != "C022"))
+            // A protocol with its own quorums may be correct only with those. Validation checks the sizes of those with a fast path.
+            let voters = ReplicaSet::first(count);
+            let has_other_quorums = strategy.0.has_own_quorums(voters) && strategy.0.traits.family != Family::Optimistic;
+            system.validate().is_ok() && (!has_other_quorums || system.quorum_system() == (strategy.0.quorums)(voters))
         }
     }
 }

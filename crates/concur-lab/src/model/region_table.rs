@@ -188,8 +188,8 @@ fn unknown_round_trip_finding(a: &str, b: &str) -> Finding {
     let suggestion = unknown_names.find_map(|name| concur_regions::suggest(name).or_else(|| places::suggest(name)));
     let suggestion = suggestion.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     let fix = format!(
-        "write `[[link]]` with `between = [{a:?}, {b:?}]` and `round_trip = \"80 ms\"`, pass a table with `--topology`, or use a cloud's \
-         region such as `us-east-1`, a large city or a country"
+        "use a cloud's region such as `us-east-1`, a large city or a country, or give the round trip: in a `[[link]]` with \
+         `between = [{a:?}, {b:?}]` and `round_trip = \"80 ms\"`, or in a table (`--topology`, or `round_trips` in Python)"
     );
     let reason = "distance decides which protocol and which placement is best";
     error_finding("C081", "link", format!("the round trip between `{a}` and `{b}` is not known{suggestion}"), reason, fix)

@@ -25,6 +25,9 @@ pub struct Requirements {
     /// `consistency` with a placeholder for the namespace.
     #[serde(skip)]
     pub(crate) consistency_template: String,
+    /// `residency` with the same placeholder.
+    #[serde(skip)]
+    pub(crate) residency_template: String,
 }
 
 impl Requirements {
@@ -34,7 +37,8 @@ impl Requirements {
             namespace: name.into(),
             consistency: describe_consistency(&format!("`{name}`"), &workload),
             consistency_template: describe_consistency(SUBJECT, &workload),
-            residency: describe_residency(name, jurisdiction, scenario.regulations.get(name)),
+            residency: describe_residency(&format!("`{name}`"), jurisdiction, scenario.regulations.get(name)),
+            residency_template: describe_residency(SUBJECT, jurisdiction, scenario.regulations.get(name)),
             is_stated: !workload.needs.is_empty() || scenario.regulations.contains_key(name),
             needs: workload.needs,
         };
@@ -76,13 +80,13 @@ fn describe_consistency(subject: &str, workload: &Workload) -> String {
     format!("For {phrases}, read {reads}{grouping} and write with {writes}{remark}.")
 }
 
-fn describe_residency(namespace: &str, jurisdiction: &str, regulation: Option<&Regulation>) -> String {
+fn describe_residency(subject: &str, jurisdiction: &str, regulation: Option<&Regulation>) -> String {
     match regulation {
         Some(Regulation { name, caveat, .. }) => format!(
-            "For {name}, `{namespace}` stays in the jurisdiction {jurisdiction}; this is a suggested placement rule and not legal advice, \
+            "For {name}, {subject} stays in the jurisdiction {jurisdiction}; this is a suggested placement rule and not legal advice, \
              and {name} {caveat}."
         ),
-        None if jurisdiction.is_empty() => format!("The data of `{namespace}` may lie anywhere."),
-        None => format!("The data of `{namespace}` must stay in the jurisdiction {jurisdiction}."),
+        None if jurisdiction.is_empty() => format!("The data of {subject} may lie anywhere."),
+        None => format!("The data of {subject} must stay in the jurisdiction {jurisdiction}."),
     }
 }

@@ -176,7 +176,7 @@ impl<'s> Search<'s> {
         let is_widened = ranking.space.regions != named_space.regions;
         let selection = match ranking.select(&runner, true) {
             // Only the simulator shows that the links to added regions are too slow.
-            Err(error @ SearchError::Invalid(_)) if is_widened => {
+            Err(error @ (SearchError::Invalid(_) | SearchError::Overload(_))) if is_widened => {
                 Ranking::of(named_space.clone()).ok().and_then(|named| named.select(&runner, true).ok()).ok_or(error)
             }
             selection => selection,

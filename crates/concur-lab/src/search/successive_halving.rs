@@ -50,6 +50,8 @@ const QUEUEING_MAX_S: f64 = 600.0;
 pub enum SearchError {
     /// The scenario is invalid, exceeds a limit, or has no candidate that meets its constraints.
     Invalid(ValidationError),
+    /// No candidate sustains the workload of one namespace.
+    Overload(ValidationError),
     /// The simulator rejected a run.
     Load(LoadError),
 }
@@ -204,7 +206,7 @@ impl Runner<'_> {
         results: &mut Vec<CandidateResult>,
     ) -> Result<bool, SearchError> {
         match self.filter_by_capacity(space, vec![ranked.clone()], 1) {
-            Err(SearchError::Invalid(_)) => return Ok(false),
+            Err(SearchError::Overload(_)) => return Ok(false),
             sustaining => sustaining?,
         };
         let mut result = CandidateResult::new(ranked.clone());
@@ -343,7 +345,7 @@ impl Runner<'_> {
         );
         let reason = "beyond its capacity, a system queues operations until it rejects them";
         let fix = "split the data over several systems, read at a weaker level, or raise the bandwidth; `concur bench` measures your own machines";
-        Err(ValidationError { findings: vec![error_finding("C083", "workload", problem, reason, fix.into())] }.into())
+        Err(SearchError::Overload(ValidationError { findings: vec![error_finding("C083", "workload", problem, reason, fix.into())] }))
     }
 }
 
@@ -366,7 +368,7 @@ impl fmt::Debug for Runner<'_> {
 impl fmt::Display for SearchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invalid(invalid) => invalid.fmt(f),
+            Self::Invalid(invalid) | Self::Overload(invalid) => invalid.fmt(f),
             Self::Load(error) => error.fmt(f),
         }
     }

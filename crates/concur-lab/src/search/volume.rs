@@ -29,7 +29,7 @@ impl Runner<'_> {
         let thrifty_space = SearchSpace { volume: VolumeChoice::Measured { broadcast_score }, ..space.clone() };
         let is_promising = match &broadcast {
             Ok(results) => self.probe_promises_gain(&thrifty_space, results)?,
-            Err(error) => matches!(error, SearchError::Invalid(_)),
+            Err(error) => matches!(error, SearchError::Invalid(_) | SearchError::Overload(_)),
         };
         if !is_promising {
             return broadcast;
@@ -39,7 +39,7 @@ impl Runner<'_> {
                 space.volume = thrifty_space.volume;
                 Ok(thrifty)
             }
-            Ok(_) | Err(SearchError::Invalid(_)) => broadcast,
+            Ok(_) | Err(SearchError::Invalid(_) | SearchError::Overload(_)) => broadcast,
             Err(error) => Err(error),
         }
     }

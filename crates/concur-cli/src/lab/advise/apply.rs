@@ -105,7 +105,7 @@ fn new_leader(step: &Step) -> Option<&String> {
 
 /// Why a namespace does not have a setup yet. Fails if waiting cannot help.
 fn find_obstacle(state: &NamespaceAdvice, setup: &Setup) -> CliResult<Option<String>> {
-    let Some(present) = &state.present else { return Ok(Some(state.summary.trim_start_matches("no advice: ").into())) };
+    let Some(present) = &state.present else { return Ok(Some(state.obstacle.as_ref().unwrap_or(&state.summary).clone())) };
     if *present != (Setup { leader: present.leader.clone(), ..setup.clone() }) {
         return Ok(Some(format!("it runs {} on {}", present.strategy, present.voters.join(", "))));
     }

@@ -49,8 +49,6 @@ pub(super) fn check_count(field: &str, count: usize, count_max: usize) -> ApiRes
 /// A finding without its location, which refers to text that the caller has not seen. A request's system is read as a `[baseline]`.
 pub(super) fn diagnostic(Finding { code, severity, field, what, why, fix, .. }: &Finding) -> Value {
     let field = field.strip_prefix("baseline").map_or_else(|| field.clone(), |rest| format!("system{rest}"));
-    // This finding's own fix names a flag.
-    let fix = if *code == "C081" { "add the pair to `round_trips`, or use a cloud's region such as `us-east-1`" } else { fix.as_str() };
     json!({ "code": code, "severity": severity, "field": field, "problem": what, "cause": why, "fix": fix })
 }
 
@@ -91,7 +89,7 @@ impl From<LoadError> for ApiError {
 impl From<SearchError> for ApiError {
     fn from(error: SearchError) -> Self {
         match error {
-            SearchError::Invalid(error) => error.into(),
+            SearchError::Invalid(error) | SearchError::Overload(error) => error.into(),
             SearchError::Load(error) => error.into(),
         }
     }

@@ -25,10 +25,7 @@ impl Comparison<'_> {
     pub(super) fn requirement_sentences(&self) -> impl Iterator<Item = String> {
         let requirements = Requirements::of(self.space.scenario);
         let stated = requirements.iter().filter(|own| own.is_stated);
-        let sentences = stated.map(|own| {
-            let residency = own.residency.replacen(&format!("`{}`", own.namespace), SUBJECT, 1);
-            (own.namespace.as_str(), format!("{} {residency}", own.consistency_template))
-        });
+        let sentences = stated.map(|own| (own.namespace.as_str(), format!("{} {}", own.consistency_template, own.residency_template)));
         merge_sentences(sentences, self.assignments.len() + 1).into_iter()
     }
 

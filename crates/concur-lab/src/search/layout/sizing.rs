@@ -19,11 +19,11 @@ const SMALL_PART_UTILISATION: f64 = 1.0 - SATURATION_UTILISATION;
 
 /// The finding of a search in which no candidate sustains the workload.
 pub(crate) fn overload_finding(error: &SearchError) -> Option<&Finding> {
-    let SearchError::Invalid(invalid) = error else { return None };
-    invalid.findings.iter().find(|finding| finding.code == "C083" && finding.field == "workload")
+    let SearchError::Overload(overload) = error else { return None };
+    overload.findings.first()
 }
 
-/// The error for a load that shards cannot carry either. Its field differs from that of an [overload](overload_finding).
+/// The error for a load that shards cannot carry either.
 pub(super) fn refusal(problem: &str, reason: &str, fix: &str) -> SearchError {
     ValidationError { findings: vec![error_finding("C083", "workload.rate", problem.into(), reason, fix.into())] }.into()
 }
