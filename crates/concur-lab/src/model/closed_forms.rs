@@ -69,7 +69,7 @@ impl SearchSpace<'_> {
         ReplicaRtts::of(self, candidate, observers, &[]).map_or(f64::INFINITY, |rtts| rtts.slowest_write_ms(self, candidate, &routing))
     }
 
-    /// The mean latency of all clients' operations in ms after these regions were lost, with their clients; infinite if writes stop.
+    /// The mean latency of all clients' operations in ms after the members in these regions were lost; infinite if writes stop.
     pub fn mean_ms(&self, candidate: &Candidate, lost_regions: &[usize]) -> f64 {
         self.predicted_ms(Objective::Mean, candidate, &self.observers(candidate), lost_regions)
     }
@@ -83,6 +83,11 @@ impl SearchSpace<'_> {
     pub(crate) fn healthy_and_worst_ms(&self, objective: Objective, candidate: &Candidate) -> (f64, f64) {
         let observers = self.observers(candidate);
         let healthy_ms = self.predicted_ms(objective, candidate, &observers, &[]);
+        if objective == Objective::Cost {
+            // A failure is too brief to change the bill.
+            return (healthy_ms, healthy_ms);
+        }
+
         let after_regions =
             self.scored_losses(candidate, &observers).into_iter().map(|lost| self.predicted_ms(objective, candidate, &observers, &lost));
         let after_zones =
@@ -176,7 +181,7 @@ impl SearchSpace<'_> {
         let is_near = |other: &usize| rtts.rtts_between[rtts.leader][*other] <= rtts.quorum_ms(Phase::Accept, rtts.leader);
         let other_near_replicas = (0..rtts.replica_count).filter(|other| *other != replica).filter(is_near);
         if candidate.quorum_system().is_quorum(Phase::Accept, other_near_replicas.map(|other| ReplicaId(other as u8)).collect()) {
-            to_ms(self.heartbeat_interval(candidate, self.election_timeout(candidate)))
+            to_ms(self.own_timeouts(candidate).heartbeat)
         } else {
             0.0
         }
@@ -243,7 +248,7 @@ pub(crate) struct ClientRouting {
 impl ClientRouting {
     pub(crate) fn new(space: &SearchSpace<'_>, replicas: &[usize], observers: &[usize], lost_regions: &[usize]) -> Self {
         let mut routing = Self { routes: Vec::with_capacity(space.clients.len()), observers: observers.to_vec(), ..Self::default() };
-        for &(region, share) in space.clients.iter().filter(|(region, _)| !lost_regions.contains(region)) {
+        for &(region, share) in &space.clients {
             let route @ Route { access_ms, entry_replica, .. } = Route::new(space, replicas, observers, lost_regions, region);
             routing.shares[entry_replica] += share;
             routing.longest_access_ms[entry_replica] = routing.longest_access_ms[entry_replica].max(access_ms);
@@ -328,7 +333,7 @@ impl ReplicaRtts {
         rtts.set_observers(observers, lost_regions);
         rtts.leader = candidate.leader.unwrap_or_default();
         if lost_regions.contains(&candidate.replicas[rtts.leader]) {
-            // The replica that serves the remaining clients best becomes leader.
+            // The replica that serves the clients best becomes leader.
             let routing = ClientRouting::new(space, &candidate.replicas, &[], lost_regions);
             let mean_latency =
                 |leader: usize| routing.mean_ms(|entry_replica| rtts.rtts_between[entry_replica][leader]) + rtts.quorum_ms[1][leader];

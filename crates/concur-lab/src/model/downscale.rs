@@ -55,18 +55,16 @@ pub(crate) struct ScaledWorkload {
 }
 
 impl ScaledWorkload {
-    /// Scales down `load_factor` times the namespace's workload, without the clients of `lost_regions`.
+    /// Scales down `load_factor` times the namespace's workload, for a candidate that has lost its members in `lost_regions`.
     pub(crate) fn new(space: &SearchSpace<'_>, candidate: &Candidate, load_factor: f64, read_share: f64, lost_regions: &[usize]) -> Self {
         let (workload, replicas) = (&space.workload, candidate.replicas.len() as f64);
         let service_s = service_time_s(space, candidate, read_share);
-        let surviving_clients: Vec<(usize, f64)> =
-            space.clients.iter().copied().filter(|(region, _)| !lost_regions.contains(region)).collect();
         let idle_s = |region: usize| {
             let write_ms = if read_share < 1.0 { space.write_ms(candidate, region, lost_regions) } else { 0.0 };
             let read_ms = if read_share > 0.0 { space.read_ms(candidate, region, lost_regions) } else { 0.0 };
             Some(write_ms.max(read_ms) / 1e3).filter(|seconds| seconds.is_finite()).unwrap_or(1.0) + MACHINE_COST.sync as f64 / 1e9
         };
-        let slowest_idle_s = surviving_clients.iter().map(|(region, _)| idle_s(*region)).fold(1e-3, f64::max);
+        let slowest_idle_s = space.clients.iter().map(|(region, _)| idle_s(*region)).fold(1e-3, f64::max);
 
         let clients = workload.clients as f64 * if workload.rate.is_some() { 1.0 } else { load_factor };
         let replicas_max = space.counts.iter().copied().max().unwrap_or(3).max(3) as f64;
@@ -78,7 +76,7 @@ impl ScaledWorkload {
         let machine_factor = operation_factor * space.busiest_share();
         let outstanding_max = (space.scenario.system.limits.pending_commands_max as f64 / machine_factor).clamp(8.0, 4.0 * concurrency);
         let queued_operations = match rate {
-            Some(rate) if rate * service_s > 0.5 => outstanding_max * operation_factor * replicas.min(surviving_clients.len() as f64),
+            Some(rate) if rate * service_s > 0.5 => outstanding_max * operation_factor * replicas.min(space.clients.len() as f64),
             Some(_) => operation_factor,
             None => clients.max(1.0),
         };
@@ -94,14 +92,14 @@ impl ScaledWorkload {
             machine_factor,
             value_factor: (workload.value_bytes as f64 / VALUE_BYTES_MAX as f64).max(1.0),
             value_bytes: workload.value_bytes.min(VALUE_BYTES_MAX),
-            clients: surviving_clients.iter().map(|&(region, share)| (region, client_count(share) as usize, rate_of(share))).collect(),
+            clients: space.clients.iter().map(|&(region, share)| (region, client_count(share) as usize, rate_of(share))).collect(),
             outstanding_max: outstanding_max as usize,
             cycle_min_s,
             queueing_s,
             is_light,
             slowest_s: slowest_idle_s + queueing_s,
             expected_rate: rate
-                .map_or_else(|| surviving_clients.iter().map(closed_loop_rate).sum(), |rate| rate.min(1.0 / service_s) / operation_factor),
+                .map_or_else(|| space.clients.iter().map(closed_loop_rate).sum(), |rate| rate.min(1.0 / service_s) / operation_factor),
         }
     }
 

@@ -79,7 +79,7 @@ pub struct SearchSpace<'s> {
     pub(crate) zone_groups: Vec<Vec<usize>>,
     /// A candidate whose observers are given, and their regions.
     pub(crate) stated_observers: Option<(Candidate, Vec<usize>)>,
-    /// The longest round trip between the nodes of all namespaces, once they are placed. They share their timeouts.
+    /// The longest round trip between the nodes of all namespaces, once they are placed. The cluster's timeouts follow from it.
     pub(crate) cluster_diameter: Duration,
     /// The workload's [`shared_key_conflict_rate`].
     pub(crate) shared_key_conflicts: f64,

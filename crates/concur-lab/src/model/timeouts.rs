@@ -1,7 +1,7 @@
 //! The timeouts that suit a candidate's distances.
 
 use crate::model::candidate::Candidate;
-use crate::model::search_space::SearchSpace;
+use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::Timeouts;
 use concur_base::{Phase, nearest_quorum_rtt};
 use std::time::Duration;
@@ -12,7 +12,7 @@ impl SearchSpace<'_> {
         self.places.diameter(&self.member_regions(candidate))
     }
 
-    /// The election timeout of a candidate: the file's own if the distances allow it, or else ten round trips.
+    /// The cluster's election timeout with a candidate: the file's own if the distances allow it, or else ten round trips.
     pub(crate) fn election_timeout(&self, candidate: &Candidate) -> Duration {
         let (configured, diameter) = (self.scenario.system.timeouts.election, self.diameter(candidate).max(self.cluster_diameter));
         let is_configured_usable = configured != Timeouts::default().election && configured >= diameter * 5;
@@ -38,10 +38,33 @@ impl SearchSpace<'_> {
         if configured == Timeouts::default().heartbeat { derived_interval } else { configured }.min(election_timeout / 3)
     }
 
+    /// The timeouts with which the nodes run a candidate.
+    pub(crate) fn own_timeouts(&self, candidate: &Candidate) -> Timeouts {
+        let election = self.election_timeout(candidate);
+        let cluster = Timeouts { election, heartbeat: self.heartbeat_interval(candidate, election), ..self.scenario.system.timeouts };
+        if self.namespace == DEFAULT_NAMESPACE {
+            // Every node is a member of it.
+            return cluster;
+        }
+        group_timeouts(cluster, self.cluster_diameter, self.diameter(candidate))
+    }
+
     /// The request timeout: the file's own, or else one that outlasts an election, which begins after up to two election timeouts.
     pub(crate) fn request_timeout(&self, candidate: &Candidate) -> Duration {
         let configured = self.scenario.system.timeouts.request;
         let election_time = self.election_timeout(candidate).min(Duration::from_secs(3_600)) * 3;
         if configured == Timeouts::default().request { configured.max(election_time) } else { configured }
     }
+}
+
+/// The timeouts of a namespace, given the longest round trip in the cluster and that among its own members. Nodes shorten the cluster's
+/// election timeout by ten times the difference, down to the default or three heartbeats, and the heartbeat interval in proportion.
+fn group_timeouts(cluster: Timeouts, cluster_diameter: Duration, own_diameter: Duration) -> Timeouts {
+    let election_min = Timeouts::default().election.max(cluster.heartbeat.saturating_mul(3));
+    let saving = cluster_diameter.saturating_sub(own_diameter).saturating_mul(10);
+    let election = cluster.election.saturating_sub(saving).max(election_min);
+    if election >= cluster.election {
+        return cluster;
+    }
+    Timeouts { election, heartbeat: cluster.heartbeat.mul_f64(election.div_duration_f64(cluster.election)), ..cluster }
 }

@@ -21,7 +21,7 @@ pub struct Conditions {
     pub reads: f64,
     /// A multiplier for the number of clients, or for the rate.
     pub load: f64,
-    /// Regions that are lost from the beginning, with their clients.
+    /// Regions whose members are lost from the beginning. Their clients use the nearest member that survives.
     pub lost: Vec<usize>,
     /// The faults to inject during the run.
     pub faults: Vec<LoadFault>,
@@ -57,7 +57,7 @@ impl Conditions {
         }
     }
 
-    /// These conditions with a fault that lasts for the whole run. Lost regions take their clients with them.
+    /// These conditions with a fault that lasts for the whole run.
     pub fn under(&self, fault: &Fault, candidate: &Candidate) -> Self {
         match fault {
             Fault::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
@@ -143,8 +143,7 @@ pub fn run_trial(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Co
         load_result.bytes.iter().enumerate().flat_map(|(from, row)| row.iter().enumerate().filter(move |(to, _)| *to != from));
     let completed_count = (load_result.throughput * load_result.lasted.as_secs_f64()).max(1.0);
     let trial = Trial {
-        // If every client is in a lost region, there is no latency to measure.
-        mean_ms: if load.clients.is_empty() { 0.0 } else { Distribution::new(&samples).mean_ms() },
+        mean_ms: Distribution::new(&samples).mean_ms(),
         by_region_ms: space.clients.iter().map(region_mean_ms).collect(),
         far_bytes: inter_region_bytes.map(|(_, bytes)| *bytes as f64).sum::<f64>() * scale.value_factor / completed_count,
         latencies_ms,
@@ -169,10 +168,13 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     let has_observers = members.len() > candidate.replicas.len();
     let is_healthy = lost_replicas.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
-    let election_timeout = if is_healthy { space.election_timeout(candidate).min(ELECTION_TIMEOUT_MAX) } else { WARM_UP_MIN };
+    let timeouts = space.own_timeouts(candidate);
+    let election_timeout = if is_healthy { timeouts.election.min(ELECTION_TIMEOUT_MAX) } else { WARM_UP_MIN };
     let election_timeout =
         election_timeout.max(diameter * if is_healthy || has_observers { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
-    let heartbeat = space.heartbeat_interval(candidate, election_timeout).max(election_timeout / 50);
+    let is_as_deployed = election_timeout == timeouts.election;
+    let heartbeat = if is_as_deployed { timeouts.heartbeat } else { space.heartbeat_interval(candidate, election_timeout) };
+    let heartbeat = heartbeat.max(election_timeout / 50);
     // An observer tries a silent voter until the replica's liveness timeout, and the last attempt takes another election timeout.
     let detection_time = if has_observers { election_timeout * 5 + heartbeat * 32 } else { election_timeout * 2 };
     let warm_up = conditions.warm_up.min((diameter * 10).max(WARM_UP_MIN)).min(seconds(WARM_UP_OPERATIONS_MAX / scale.expected_rate));
@@ -237,7 +239,7 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
 
 /// Whether a candidate is simulated with a shorter election timeout than its own, and so with shorter pauses.
 pub(crate) fn has_shortened_election(space: &SearchSpace<'_>, candidate: &Candidate) -> bool {
-    space.election_timeout(candidate) > ELECTION_TIMEOUT_MAX
+    space.own_timeouts(candidate).election > ELECTION_TIMEOUT_MAX
 }
 
 fn scale_workload(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions) -> ScaledWorkload {

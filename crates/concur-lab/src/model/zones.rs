@@ -34,7 +34,7 @@ impl SearchSpace<'_> {
         group
     }
 
-    /// A loss without the regions that it takes only in part, unless they hold one of `members`. Their clients outlive a zone.
+    /// A loss without the regions that it takes only in part, unless they hold one of `members`.
     pub(crate) fn narrow_loss(&self, lost: &[usize], members: &[usize]) -> Vec<usize> {
         let is_partly_lost =
             |place| self.region_groups.iter().any(|group| group.contains(place) && !group.iter().all(|it| lost.contains(it)));
@@ -96,11 +96,10 @@ impl SearchSpace<'_> {
     }
 
     /// The losses by which a candidate is scored: the required ones, and those of any `regions_lost` regions, or of any one, that it
-    /// survives. Losses that take neither members nor clients are left out.
+    /// survives. Losses that take no member are left out.
     pub(crate) fn scored_losses(&self, candidate: &Candidate, observers: &[usize]) -> Vec<Vec<usize>> {
         let has_voter = |place: &usize| candidate.replicas.contains(place);
-        let is_used =
-            |place: &usize| has_voter(place) || observers.contains(place) || self.clients.iter().any(|(client, _)| client == place);
+        let is_used = |place: &usize| has_voter(place) || observers.contains(place);
         let is_felt = |lost: &&Vec<usize>| lost.iter().any(is_used);
         let mut losses: Vec<Vec<usize>> = self.losses.iter().map(|lost| self.narrow_loss(lost, &candidate.replicas)).collect();
         losses.retain(|lost| is_felt(&lost));

@@ -34,7 +34,7 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &[
     ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
     ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
     ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
-    ("fault", |comparison| Ok(Box::new(comparison.with_placements(comparison.fault_timeline()?, comparison.timeline_note())))),
+    ("fault", |comparison| Ok(Box::new(comparison.fault_figure()?))),
     ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), comparison.losses_note())))),
     ("knee", |comparison| Ok(Box::new(comparison.load_figure()?))),
     ("lanes", |comparison| {

@@ -170,9 +170,13 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
         return None;
     }
 
-    // A member renews its lease with an ordinary strong read.
+    // A member renews its lease with an ordinary strong read, which takes longer after a loss.
     let members = space.member_regions(candidate);
-    let renewal_ms = members.iter().map(|&region| space.read_ms(candidate, region, &[])).fold(0.0, f64::max);
+    let mut renewal_ms = 0.0_f64;
+    for lost in std::iter::once(Vec::new()).chain(space.losses_by_severity(candidate)) {
+        let survivors = members.iter().filter(|region| !lost.contains(region));
+        renewal_ms = survivors.map(|&region| space.read_ms(candidate, region, &lost)).fold(renewal_ms, f64::max);
+    }
     let lease_ms = (renewal_ms * LEASE_PER_RENEWAL / LEASE_STEP_MS).ceil() * LEASE_STEP_MS;
     if lease_ms > LEASE_MAX_MS {
         return None;

@@ -32,19 +32,25 @@ impl CandidateResult {
 
     /// The [`score`](crate::score()) of each seed.
     pub fn scores(&self) -> Vec<f64> {
-        let fault_trials = self.scored_fault().map_or(&[][..], |(_, trials)| trials);
-        let score_seed = |(seed, healthy_trial): (usize, &Trial)| {
-            let under_fault_ms = fault_trials.get(seed).or(fault_trials.last()).map(Trial::scored_ms);
-            let worst_ms = under_fault_ms.into_iter().chain(self.now[0].zone_loss_ms).reduce(f64::max);
-            score(healthy_trial.scored_ms(), worst_ms.unwrap_or(healthy_trial.scored_ms()))
-        };
-        self.now.iter().enumerate().map(score_seed).collect()
+        self.now.iter().enumerate().map(|(seed, trial)| score(trial.scored_ms(), self.worst_ms_of_seed(seed))).collect()
     }
 
-    /// The worst fault for the objective, among those that leave some clients.
+    /// The two parts of its [`score`](Self::score): the scored time while healthy, and after its worst failure.
+    pub(crate) fn score_parts(&self) -> [f64; 2] {
+        let worst_ms = Vec::from_iter((0..self.now.len()).map(|seed| self.worst_ms_of_seed(seed)));
+        [mean_of(&self.now, Trial::scored_ms), mean(&worst_ms)]
+    }
+
+    /// The scored time of one seed under the worst failure, or the healthy one if no failure was simulated.
+    fn worst_ms_of_seed(&self, seed: usize) -> f64 {
+        let under_fault_ms = self.scored_fault().and_then(|(_, trials)| trials.get(seed).or(trials.last())).map(Trial::scored_ms);
+        let worst_ms = under_fault_ms.into_iter().chain(self.now[0].zone_loss_ms).reduce(f64::max);
+        worst_ms.unwrap_or_else(|| self.now[seed].scored_ms())
+    }
+
+    /// The worst fault for the objective.
     pub(crate) fn scored_fault(&self) -> Option<&(Fault, Vec<Trial>)> {
-        let with_clients = self.after.iter().filter(|(_, trials)| trials.iter().any(|trial| trial.mean_ms > 0.0));
-        with_clients.max_by(|(_, a), (_, b)| mean_of(a, Trial::scored_ms).total_cmp(&mean_of(b, Trial::scored_ms)))
+        self.after.iter().max_by(|(_, a), (_, b)| mean_of(a, Trial::scored_ms).total_cmp(&mean_of(b, Trial::scored_ms)))
     }
 
     /// The cost of its nodes and traffic, in US dollars a month.
@@ -78,12 +84,9 @@ impl CandidateResult {
         self.after.iter().max_by(|(_, a), (_, b)| latency_ms(a).total_cmp(&latency_ms(b)))
     }
 
-    /// The mean latency in ms under the worst fault. If that fault leaves no client, the healthy one.
+    /// The mean latency in ms under the worst fault, or the healthy one if no fault was simulated.
     pub fn mean_under_fault_ms(&self) -> f64 {
-        self.worst_fault()
-            .map(|(_, trials)| mean_of(trials, |trial| trial.mean_ms))
-            .filter(|ms| *ms > 0.0)
-            .unwrap_or_else(|| self.mean_ms())
+        self.worst_fault().map_or_else(|| self.mean_ms(), |(_, trials)| mean_of(trials, |trial| trial.mean_ms))
     }
 
     /// A quantile of the healthy latency in ms, with each region counted by its share of clients.

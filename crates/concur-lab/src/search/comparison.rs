@@ -119,9 +119,29 @@ impl<'s> Comparison<'s> {
         given.map_or(&self.space, |(_, (_, space))| space)
     }
 
+    /// That space in the cluster that this result would need, whose timeouts may differ from the recommendation's.
+    pub(crate) fn deployed_space(&self, result: &CandidateResult) -> SearchSpace<'s> {
+        let space = self.space_of(result);
+        if std::ptr::eq(result, self.best()) {
+            return space.clone();
+        }
+
+        // A namespace that merely shares the recommendation's voters would share those of this result.
+        let mut nodes = space.member_regions(&result.ranked.candidate);
+        for Assignment { space: other_space, result: other, .. } in &self.assignments {
+            let has_own_voters = other.ranked.candidate.replicas != self.best().ranked.candidate.replicas;
+            if has_own_voters || has_own_load(other_space) || !other_space.jurisdiction.is_empty() {
+                nodes.extend(other_space.member_regions(&other.ranked.candidate));
+            }
+        }
+        // A search only appends places, so the longer table has all.
+        let places = std::cmp::max_by_key(&space.places, &self.space.places, |places| places.names.len());
+        SearchSpace { cluster_diameter: places.diameter(&nodes), ..space.clone() }
+    }
+
     /// Simulates the curves of some axes, and confirms their crossovers.
     pub(crate) fn add_curves(&mut self, contenders: &[usize], is_wanted: impl Fn(&Axis) -> bool) -> Result<(), SearchError> {
-        let spaces = Vec::from_iter(self.standings.iter().map(|result| self.space_of(result).clone()));
+        let spaces = Vec::from_iter(self.standings.iter().map(|result| self.deployed_space(result)));
         for (axis, metrics) in AXES.into_iter().filter(|(axis, _)| is_wanted(axis)) {
             let curve = Curve::simulate(&self.runner, &spaces, &self.standings, contenders, axis)?;
             for &metric in metrics {

@@ -11,6 +11,7 @@ use crate::search::result::Recommendation;
 use crate::search::successive_halving::SearchError;
 use concur::Objective;
 use serde::Serialize;
+use std::time::Duration;
 
 /// A system for the default namespace that is best in some respect.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -120,7 +121,8 @@ impl<'s> Comparison<'s> {
     /// Simulates the simplest candidate without its observers, if it has any and meets the goals without them.
     pub(crate) fn simulate_without_observers(&self) -> Result<Option<(SearchSpace<'s>, CandidateResult)>, SearchError> {
         let candidate = &self.simplest().ranked.candidate;
-        let space = SearchSpace { stated_observers: Some((candidate.clone(), Vec::new())), ..self.space.clone() };
+        let stated_observers = Some((candidate.clone(), Vec::new()));
+        let space = SearchSpace { stated_observers, cluster_diameter: Duration::ZERO, ..self.space.clone() };
         // A search for another objective keeps only the observers that it needs.
         if !is_latency(space.objective()) || self.space.observers(candidate).is_empty() || !space.allows(candidate) {
             return Ok(None);
@@ -128,6 +130,7 @@ impl<'s> Comparison<'s> {
 
         let mut result = CandidateResult::new(RankedCandidate::new(&space, candidate.clone()));
         self.runner.run_round(&space, std::slice::from_mut(&mut result), 0..1)?;
+        self.runner.run_remaining_losses(&space, &mut result)?;
         Ok((!result.misses_p99(&space)).then_some((space, result)))
     }
 

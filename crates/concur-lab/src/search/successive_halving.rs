@@ -258,9 +258,7 @@ impl Runner<'_> {
     /// Runs the first seed under every loss of members that a candidate promises to survive.
     pub(crate) fn run_remaining_losses(&self, space: &SearchSpace<'_>, result: &mut CandidateResult) -> Result<(), LoadError> {
         self.run_missing(space, std::slice::from_mut(result), 0..1, |result| {
-            let members = space.member_regions(&result.ranked.candidate);
-            let losses = space.losses_by_severity(&result.ranked.candidate).into_iter();
-            losses.filter(|lost| lost.iter().any(|region| members.contains(region))).take(SIMULATED_LOSSES_MAX).map(Fault::Lost).collect()
+            space.losses_by_severity(&result.ranked.candidate).into_iter().take(SIMULATED_LOSSES_MAX).map(Fault::Lost).collect()
         })
     }
 

@@ -11,6 +11,7 @@ use crate::model::parallel::parallel_map;
 use crate::model::search_space::SearchSpace;
 use crate::model::text::to_ms;
 use crate::model::trial::{Conditions, build_load, has_shortened_election};
+use crate::output::captioned::Captioned;
 use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
 use crate::search::successive_halving::{Runner, SearchError};
@@ -24,7 +25,9 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 const SHORTENED_NOTE: &str = "Real pauses are longer: the lab has simulated an election timeout of one minute instead of yours.";
-const PROBE_NOTE: &str = "Light, steady writes through surviving nodes. Systems that the fault does not touch are left out.";
+const PROBE_NOTE: &str = "Each system gets light writes through its surviving nodes, at its own pace. The heights are not capacities.";
+/// The timeline shows at least this multiple of the longest pause.
+const PAUSE_MARGIN: f64 = 1.5;
 /// The steps at which the fault begins and ends, and at which the run ends. A step is at least half an election timeout.
 const OUTAGE_STEPS: [u32; 3] = [4, 28, 32];
 const PROBE_CLIENTS: usize = 6;
@@ -54,25 +57,49 @@ struct Outage {
 }
 
 impl Comparison<'_> {
-    /// The throughput of writes during the recommended candidate's worst fault. Among losses, that is one that it does not survive
-    /// although it should, or else the one with the longest pause.
+    /// The throughput of each system's writes during its own worst fault. Among losses, that is one that it does not survive although it
+    /// should, or else the one with the longest pause.
     ///
     /// # Errors
     ///
     /// Fails if the simulator rejects a run.
     pub fn fault_timeline(&self) -> Result<FaultTimeline, SearchError> {
-        let fault = self.timeline_fault();
-        let mut probes = Vec::from_iter(self.drawn_results().into_iter().map(|result| (self.label(result), self.probe(result))));
-        probes.retain(|(_, probe)| !probe.faults(&fault).is_empty());
-        let period = probes.iter().map(|(_, probe)| probe.fault_period()).max_by_key(|period| period.end).unwrap_or_default();
+        let (results, faults) = (self.drawn_results(), self.timeline_faults());
+        let probes = Vec::from_iter(results.iter().map(|result| self.probe(result)).zip(&faults));
+        let run_probe = |(probe, fault): &(OutageProbe<'_>, &Fault)| probe.worst_run(&probe.load(probe.faults(fault)));
+        let outages = parallel_map(self.runner.threads, &probes, run_probe).into_iter().collect::<Result<Vec<_>, LoadError>>()?;
 
-        let line = |(label, probe): &(String, OutageProbe<'_>)| {
-            let points = probe.throughput(&probe.worst_run(&probe.load(probe.faults(&fault)))?);
-            Ok(Line::new(label, align_with_fault(points, probe.fault_period(), &period)))
+        // Each system has its own pace, so the picture covers the time that all have in common, and the longest pause.
+        let periods = probes.iter().map(|(probe, _)| probe.fault_period());
+        let shortest = periods.min_by_key(|period| period.end).unwrap_or_default();
+        let pauses_s = outages.iter().map(|outage| outage.pause_ms / 1e3).filter(|pause_s| pause_s.is_finite());
+        let start_s = shortest.start.as_secs_f64();
+        let end_s = pauses_s.map(|pause_s| start_s + PAUSE_MARGIN * pause_s).fold(shortest.end.as_secs_f64(), f64::max);
+
+        let mut lines = Vec::new();
+        for ((result, (probe, _)), outage) in results.iter().zip(&probes).zip(&outages) {
+            lines.push(Line::new(self.label(result), crop_to_fault(probe.throughput(outage), probe.fault_period(), start_s..end_s)));
+        }
+        let name = match &faults[..] {
+            [first, others @ ..] if others.iter().all(|other| other == first) => first.describe(&self.space.places),
+            _ => "its worst failure occurs".into(),
         };
-        let lines = parallel_map(self.runner.threads, &probes, line).into_iter().collect::<Result<_, LoadError>>()?;
-        let span = Span { name: fault.describe(&self.space.places), from_s: period.start.as_secs_f64(), to_s: period.end.as_secs_f64() };
-        Ok(FaultTimeline { lines, spans: vec![span] })
+        Ok(FaultTimeline { lines, spans: vec![Span { name, from_s: start_s, to_s: end_s }] })
+    }
+
+    /// That timeline, with the fault of each system if they differ.
+    pub(super) fn fault_figure(&self) -> Result<Captioned, SearchError> {
+        let is_shortened = has_shortened_election(&self.space, &self.best().ranked.candidate);
+        let mut figure = self.with_placements(self.fault_timeline()?, if is_shortened { SHORTENED_NOTE } else { PROBE_NOTE });
+
+        let faults = self.timeline_faults();
+        if faults.iter().any(|fault| *fault != faults[0]) {
+            let describe = |(result, fault): (&CandidateResult, &Fault)| {
+                format!("For {}, {}.", self.label(result), fault.describe(&self.space.places))
+            };
+            figure.footnotes.insert(0, Vec::from_iter(self.drawn_results().into_iter().zip(&faults).map(describe)).join(" "));
+        }
+        Ok(figure)
     }
 
     /// The effect of losing each region with replicas, and of each configured loss.
@@ -112,11 +139,6 @@ impl Comparison<'_> {
         pauses_ms.into_iter().filter(|pause_ms| !pause_ms.is_nan()).reduce(f64::max)
     }
 
-    /// The footnote of the [`fault_timeline`](Self::fault_timeline).
-    pub(super) fn timeline_note(&self) -> &'static str {
-        if has_shortened_election(&self.space, &self.best().ranked.candidate) { SHORTENED_NOTE } else { PROBE_NOTE }
-    }
-
     /// The footnote of the [`loss_matrix`](Self::loss_matrix), which may be empty.
     pub(super) fn losses_note(&self) -> &'static str {
         if self.space.survives_either_region {
@@ -126,13 +148,17 @@ impl Comparison<'_> {
     }
 
     fn probe<'a>(&'a self, result: &'a CandidateResult) -> OutageProbe<'a> {
-        OutageProbe::new(&self.runner, self.space_of(result), &result.ranked.candidate)
+        OutageProbe::new(&self.runner, &self.deployed_space(result), &result.ranked.candidate)
     }
 
-    fn timeline_fault(&self) -> Fault {
-        let best = self.best();
-        let (probe, candidate) = (self.probe(best), &best.ranked.candidate);
-        let worst_fault = best.worst_fault().map(|(fault, _)| fault).filter(|_| best.ranked.after_ms.is_finite());
+    /// The fault of each drawn system.
+    fn timeline_faults(&self) -> Vec<Fault> {
+        self.drawn_results().into_iter().map(|result| self.timeline_fault(result)).collect()
+    }
+
+    fn timeline_fault(&self, result: &CandidateResult) -> Fault {
+        let (probe, candidate) = (self.probe(result), &result.ranked.candidate);
+        let worst_fault = result.worst_fault().map(|(fault, _)| fault).filter(|_| result.ranked.after_ms.is_finite());
         let loss_of = |place| Fault::Lost(probe.space.narrow_loss(&probe.space.places_lost_with(place), &candidate.replicas));
         match (worst_fault, probe.space.places_needed_for_quorum(candidate).first()) {
             (None, Some(&region)) => return loss_of(region),
@@ -290,15 +316,17 @@ impl Outage {
     }
 }
 
-/// Moves a line so that its own fault begins with the drawn one. If its own is shorter, the line ends before the system recovers.
-fn align_with_fault(mut points: Vec<(f64, f64)>, own: Range<Duration>, drawn: &Range<Duration>) -> Vec<(f64, f64)> {
-    if own.end < drawn.end {
-        let end_s = own.end.as_secs_f64();
-        points.retain(|&(time_s, _)| time_s < end_s);
-        points.extend(points.last().map(|&(_, rate)| [(end_s, rate); 2]).into_iter().flatten());
-    }
-    let delay_s = (drawn.start - own.start).as_secs_f64();
-    points.into_iter().map(|(time_s, rate)| (time_s + delay_s, rate)).collect()
+/// Moves a line so that its own fault begins with the drawn one, and keeps the part from the time 0 to the end of either fault.
+fn crop_to_fault(points: Vec<(f64, f64)>, own: Range<Duration>, drawn_s: Range<f64>) -> Vec<(f64, f64)> {
+    let shift_s = drawn_s.start - own.start.as_secs_f64();
+    let end_s = drawn_s.end.min(own.end.as_secs_f64() + shift_s);
+    let moved = points.into_iter().map(|(time_s, rate)| (time_s + shift_s, rate));
+    let kept = Vec::from_iter(moved.filter(|&(time_s, _)| time_s > 0.0 && time_s < end_s));
+
+    // A point covers the time halfway to its neighbours, so two equal ones make a sharp end.
+    let first_rate = kept.first().map_or(0.0, |&(_, rate)| rate);
+    let last_rate = kept.last().map_or(0.0, |&(_, rate)| rate);
+    [&[(0.0, first_rate); 2], &kept[..], &[(end_s, last_rate); 2]].concat()
 }
 
 /// Each region with a voter of these candidates, and the scenario's losses of several regions.

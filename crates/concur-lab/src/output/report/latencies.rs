@@ -243,7 +243,7 @@ impl Comparison<'_> {
             }
             // The recommended system determines the curve's values.
             let pair = [self.best(), result];
-            let spaces = pair.map(|result| self.space_of(result).clone());
+            let spaces = pair.map(|result| self.deployed_space(result));
             let (_, points) = Curve::simulate(&runner, &spaces, &pair.map(Clone::clone), &[1], curve.axis).ok()?.lines.pop()?;
             Some((result, points))
         };
