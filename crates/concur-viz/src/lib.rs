@@ -4,7 +4,7 @@
 //!
 //! Each of these has an example.
 //!
-//! 1. A [`Picture`] is one figure: plain data that provides a question, an answer that is computed from the data, and a drawing. [`svg`]
+//! 1. A [`Picture`] is one figure: plain data that provides a question, an answer that is read off the data, and a drawing. [`svg`]
 //!    and [`html`] render it alone.
 //! 2. A [`Page`] renders several pictures as one self-contained report.
 //! 3. A [`Unit`] formats the values of an [`Axis`].
@@ -26,8 +26,8 @@
 //! | [`LossMatrix`] | which region failures stop reads or writes |
 //! | [`ReadLevels`] | the latency and staleness of weaker reads in each region |
 //!
-//! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer describes the
-//! first and compares the others with it. A name has one colour and one dash pattern throughout a [`Page`], and the
+//! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer gives values of
+//! the first, and leaves comparisons to the drawing. A name has one colour and one dash pattern throughout a [`Page`], and the
 //! first name has the solid line.
 //!
 //! Any numbers and any text are accepted. Missing and non-finite values are omitted or labelled, and text is escaped. The output is

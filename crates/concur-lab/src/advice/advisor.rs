@@ -63,7 +63,7 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
             if measurements.rules.get(name).is_some_and(|rules| rules.has_local_reads) {
                 return Err("it has local reads, which the model lacks; `concur status` warns if they do not pay".into());
             }
-            let distant_clients = Vec::from_iter(access_findings(&topology, &profile, measurements));
+            let distant_clients = access_findings(&topology, &profile, measurements);
             has_distant_clients = !distant_clients.is_empty();
             advice.findings.extend(distant_clients);
             if !describe_present(&mut advice, &profile, &views) {

@@ -20,7 +20,10 @@ use crate::search::comparison::Comparison;
 use crate::search::curve::Axis;
 use crate::search::successive_halving::SearchError;
 use concur_base::helpers::pluralise;
-use concur_charts::{Annotated, Inputs, Listing, Page, Picture, Section, TextTable};
+use concur_charts::{Inputs, Listing, Page, Picture, Section, TextTable};
+
+const MACHINE_NOTE: &str = "Machines have two cores; `concur bench` measures yours.";
+const LANES_NOTE: &str = "This is only the delay between replicas.";
 
 /// Builds one figure of a comparison.
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;
@@ -31,21 +34,15 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &[
     ("scenario", |comparison| Ok(Box::new(comparison.inputs()))),
     ("round-trips", |comparison| Ok(Box::new(comparison.round_trips()))),
     ("front", |comparison| Ok(Box::new(comparison.with_colours(comparison.pareto_front())))),
-    ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
+    ("flip", |comparison| Ok(Box::new(comparison.with_placements(comparison.first_crossover(), "")))),
     ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
     ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
     ("fault", |comparison| Ok(Box::new(comparison.fault_figure()?))),
     ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), comparison.losses_note())))),
-    ("knee", |comparison| Ok(Box::new(comparison.load_figure()?))),
-    ("lanes", |comparison| {
-        Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "This is only the delay between replicas.".into() }))
-    }),
-    ("replicas", |comparison| {
-        Ok(Box::new(comparison.with_colours(Annotated { picture: comparison.replica_count_curve(), note: comparison.replicas_note() })))
-    }),
-    ("levels", |comparison| {
-        Ok(Box::new(Annotated { picture: comparison.read_levels()?, note: comparison.observers_note().unwrap_or_default() }))
-    }),
+    ("knee", |comparison| Ok(Box::new(comparison.with_placements(comparison.load_curve(), MACHINE_NOTE)))),
+    ("lanes", |comparison| Ok(Box::new(comparison.with_placements(comparison.sequence_diagram()?, LANES_NOTE)))),
+    ("replicas", |comparison| Ok(Box::new(comparison.replicas_figure()))),
+    ("levels", |comparison| Ok(Box::new(comparison.read_levels()?))),
     ("needs", |comparison| Ok(needs_figure(comparison.space.scenario))),
     ("why", |comparison| Ok(Box::new(comparison.gains_figure()))),
 ];
@@ -59,6 +56,24 @@ const CHAPTERS: [(&str, &[&str], &[&str]); 7] = [
     ("Alternatives", &[], &["front", "needs"]),
     ("Deployment", &[], &["notes", "commands"]),
     ("Inputs", &[], &["scenario", "round-trips"]),
+];
+
+/// What each figure draws. In the report, that replaces its answer.
+const CAPTIONS: [(&str, &str); 14] = [
+    ("map", "The regions of each namespace's clients and members."),
+    ("replicas", "The network delay of each protocol, by its number of replicas."),
+    ("why", "The latency of the recommended and the simplest system, while nothing fails."),
+    ("who-pays", "The mean latency of each region's clients, while nothing fails."),
+    ("tail", "The share of operations that take longer than a given time, while nothing fails."),
+    ("levels", "The latency and the staleness of strong and weaker reads in each region."),
+    ("lanes", "The messages of one write, from the region with most clients. Time runs downwards."),
+    ("fault", "The writes per second of each system, before and during the failure that hurts it most."),
+    ("losses", "The effect of each loss on each system."),
+    ("knee", "The latency of each system as its load rises."),
+    ("flip", "The latency of each system as one parameter of the workload changes. A mark shows where the lowest line changes."),
+    ("front", "The mean latency of the simulated candidates, while nothing fails and after their worst failure."),
+    ("scenario", "The inputs of the search, with their defaults."),
+    ("round-trips", "The round trips between all regions that the search considered."),
 ];
 
 /// Figures, each with its name.
@@ -175,9 +190,8 @@ fn arrange_chapters(mut figures: NamedFigures, placements: &[String]) -> Vec<Sec
             let Some(index) = figures.iter().position(|(other, _)| other == name) else { continue };
             let picture = Captioned::from_box(figures.swap_remove(index).1);
             let mut figure = Captioned { chapter: chapter.take(), is_collapsed: collapsed.contains(name), ..picture };
-            if *name == "map" {
-                // The verdict's table, just above it, lists the regions.
-                figure.answer.clear();
+            if let Some((_, caption)) = CAPTIONS.iter().find(|(other, _)| other == name) {
+                figure.answer = (*caption).into();
             }
             // The table of picks describes the systems of `why`.
             figure.footnotes.retain(|footnote| *name != "why" && !stated_placements.contains(footnote));

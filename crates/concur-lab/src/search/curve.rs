@@ -60,7 +60,7 @@ pub struct Curve {
     pub lines: Vec<(usize, Vec<Vec<Trial>>)>,
 }
 
-/// A value beyond which another strategy is better than the recommended one.
+/// The value at which the line of another strategy crosses that of the recommended one.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Crossover {
     /// The parameter.
@@ -172,14 +172,10 @@ impl Curve {
         let Some(((own, own_line), others)) = self.lines.split_first() else { return Ok(None) };
         let scenario_value = self.axis.scenario_value(&Conditions::of(&spaces[0]));
         let current_index = self.values.partition_point(|value| *value <= scenario_value).saturating_sub(1);
-        // A more complex candidate changes the answer only once it gains more than the model's error.
-        let is_more_complex = |other: usize| results[other].ranked.candidate.complexity() > results[*own].ranked.candidate.complexity();
-        let handicap = |other: usize| if is_more_complex(other) { 1.0 / (1.0 - MODEL_ERROR) } else { 1.0 };
         let mut crossings = Vec::new();
         for (other_index, line) in others {
             // Positive where the recommended candidate is better.
-            let advantage_ms: Vec<f64> =
-                line.iter().zip(own_line).map(|(other, own)| metric.of(other) * handicap(*other_index) - metric.of(own)).collect();
+            let advantage_ms: Vec<f64> = line.iter().zip(own_line).map(|(other, own)| metric.of(other) - metric.of(own)).collect();
             let interpolate = |at: usize| {
                 self.values[at - 1]
                     + (self.values[at] - self.values[at - 1]) * advantage_ms[at - 1] / (advantage_ms[at - 1] - advantage_ms[at])
@@ -202,11 +198,14 @@ impl Curve {
                 (self.axis, &[at / 2.0, at * 2.0]),
                 100..100 + CONFIRMING_SEEDS,
             )?;
-            let other_wins = |side: usize| {
-                let (own_ms, other_ms) = (metric.of(&points[side]), metric.of(&points[2 + side]) * handicap(other_index));
-                other_ms + tie_margin_ms(other_ms) < own_ms
+            let other_gains = |side: usize, share_min: f64| {
+                let (own_ms, other_ms) = (metric.of(&points[side]), metric.of(&points[2 + side]));
+                other_ms + tie_margin_ms(other_ms) < own_ms * (1.0 - share_min)
             };
-            if other_wins(0) != above && other_wins(1) == above {
+            // A more complex candidate changes the answer only if it goes on to gain more than the model's error.
+            let is_more_complex = results[other_index].ranked.candidate.complexity() > results[*own].ranked.candidate.complexity();
+            let (near_side, far_side) = if above { (0, 1) } else { (1, 0) };
+            if !other_gains(near_side, 0.0) && other_gains(far_side, if is_more_complex { MODEL_ERROR } else { 0.0 }) {
                 return Ok(Some(Crossover {
                     axis: self.axis,
                     above,

@@ -67,6 +67,17 @@ pub(crate) fn sorted_lines(lines: &[Line]) -> Vec<Line> {
     finite_lines(lines).into_iter().map(sort_points).collect()
 }
 
+/// Returns the line's value at `at`, interpolating linearly between points.
+pub(crate) fn value_at(line: &Line, at: f64) -> Option<f64> {
+    let next_index = line.points.partition_point(|point| point.0 < at);
+    let (x, y) = *line.points.get(next_index)?;
+    if x == at {
+        return Some(y);
+    }
+    let (previous_x, previous_y) = *line.points.get(next_index.checked_sub(1)?)?;
+    Some(previous_y + (y - previous_y) * (at - previous_x) / (x - previous_x))
+}
+
 impl LineChart<'_> {
     pub(crate) fn draw<P: Picture + ?Sized>(&self, width_px: u32, palette: &Palette, picture: &P) -> String {
         if self.lines.is_empty() {
@@ -166,7 +177,15 @@ impl LineChart<'_> {
 
     fn draw_line(&self, canvas: &mut Canvas, line: &Line, (x, y): (&Scale, &Scale), class: &str) {
         let position = |(at, value): (f64, f64)| (x.position(at), y.position(value));
-        canvas.path(&format!("line {class}"), &downsample(line.points.iter().copied().map(position).collect()), &line.name);
+
+        // On a scale that is not linear, a straight segment would miss the value that a marker was computed from.
+        let mut path = line.points.clone();
+        if path.is_sorted_by(|a, b| a.0 < b.0) {
+            path.extend(self.markers.iter().filter_map(|marker| Some((marker.x, value_at(line, marker.x)?))));
+            path.sort_by(|a, b| a.0.total_cmp(&b.0));
+            path.dedup();
+        }
+        canvas.path(&format!("line {class}"), &downsample(path.into_iter().map(position).collect()), &line.name);
         if line.points.len() > 40 {
             return;
         }

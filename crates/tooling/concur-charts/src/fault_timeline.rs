@@ -3,7 +3,7 @@
 use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
 use crate::chart::{Marker, area_polygon, downsample, draw_marker_labels, sorted_lines};
 use crate::scale::{LABEL_OVERHANG, Scale, ScaleKind, is_drawable};
-use crate::text::{self, TextStyle, inline_name, join_with_and};
+use crate::text::{self, TextStyle, inline_name};
 use crate::{Line, Palette, Picture, Unit};
 
 /// A timeline that shows how faults affect the throughput of each strategy.
@@ -35,26 +35,11 @@ impl Picture for FaultTimeline {
     }
 
     fn answer(&self) -> String {
-        let mut lines = sorted_lines(&self.lines);
-        lines.truncate(LINES_MAX);
-        if lines.is_empty() {
-            return "No operations were counted.".into();
-        }
-        let spans = self.spans();
-        if spans.is_empty() {
-            return "Nothing failed in this run.".into();
-        }
-        let sentences = spans.iter().take(3).map(|span| {
-            let effects: Vec<String> =
-                lines.iter().map(|line| format!("{} {}", inline_name(&line.name), self.describe_effect(line, span).0)).collect();
-            format!(
-                "When {}, {}.",
-                if span.name.is_empty() { "the fault occurs".into() } else { inline_name(&span.name) },
-                join_with_and(&effects)
-            )
-        });
-        let remainder = (spans.len() > 3).then(|| format!("These are the first 3 of {} faults.", spans.len()));
-        sentences.chain(remainder).collect::<Vec<_>>().join(" ")
+        let (lines, spans) = (sorted_lines(&self.lines), self.spans());
+        let Some(line) = lines.first() else { return "No operations were counted.".into() };
+        let Some(span) = spans.first() else { return "Nothing failed in this run.".into() };
+        let fault = if span.name.is_empty() { "the fault occurs".into() } else { inline_name(&span.name) };
+        format!("When {fault}, {} {}.", inline_name(&line.name), self.describe_effect(line, span).0)
     }
 
     fn names(&self) -> Vec<String> {
@@ -98,6 +83,7 @@ impl Picture for FaultTimeline {
             let top_tick_y = baseline - PLOT_HEIGHT + y.position(top_tick.0);
             canvas.line("grid", (left, top_tick_y), (canvas.width, top_tick_y));
             canvas.text(left - 6.0, top_tick_y + 4.0, Anchor::End, TextStyle::Muted, &top_tick.1);
+            canvas.text_if_free(left - 6.0, baseline, Anchor::End, TextStyle::Muted, "0");
             let steps = line.points.iter().zip(sample_intervals(line)).flat_map(|((_, rate), (from, to))| [(from, *rate), (to, *rate)]);
             let points = downsample(steps.map(|(at, rate)| (x.position(at * 1e3), baseline - PLOT_HEIGHT + y.position(rate))).collect());
             canvas.path(&format!("band {class}"), &area_polygon(&points, baseline), "");
@@ -192,15 +178,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answer_reports_the_outage_duration() {
+    fn legend_reports_the_outage_duration() {
         let rate = |name: &str, gap: std::ops::Range<i32>, after: f64| {
             let rate = |at: i32| if gap.contains(&at) { 0.0 } else { if at < 50 { 100.0 } else { after } };
             Line::new(name, (0..100).map(|at| ((f64::from(at) + 0.5) / 10.0, rate(at))))
         };
         let lines = vec![rate("epaxos", 0..0, 80.0), rate("raft", 50..62, 100.0), rate("paxos", 50..100, 0.0)];
         let spans = vec![Span { name: "virginia is lost".into(), from_s: 5.0, to_s: f64::INFINITY }];
-        let answer = "When virginia is lost, epaxos continues at 80 % of its throughput, raft stops for 1.2 s and paxos stops.";
-        assert_eq!(FaultTimeline { lines, spans }.answer(), answer);
+        let picture = FaultTimeline { lines, spans };
+        let effects = Vec::from_iter(picture.lines.iter().map(|line| picture.describe_effect(line, &picture.spans[0]).0));
+        assert_eq!(effects, ["continues at 80 % of its throughput", "stops for 1.2 s", "stops"]);
     }
 
     #[test]

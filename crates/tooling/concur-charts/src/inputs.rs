@@ -67,10 +67,13 @@ impl Picture for RoundTripTable {
             let cells = from.values.iter().zip(&self.rows).enumerate();
             cells.filter(move |(column, (ms, _))| *column != row && is_drawable(**ms)).map(move |(_, (ms, to))| (*ms, from, to))
         });
-        let longest_sentence = pairs.max_by(|a, b| a.0.total_cmp(&b.0)).map_or("No two regions were compared.".into(), |(ms, from, to)| {
+        pairs.max_by(|a, b| a.0.total_cmp(&b.0)).map_or("No two regions were compared.".into(), |(ms, from, to)| {
             format!("The longest is {} between {} and {}.", Unit::Milliseconds.text(ms), inline_name(&from.name), inline_name(&to.name))
-        });
-        format!("{longest_sentence} {}", self.sources).trim_end().into()
+        })
+    }
+
+    fn footnotes(&self) -> Vec<String> {
+        if self.sources.is_empty() { Vec::new() } else { vec![self.sources.clone()] }
     }
 
     fn draw(&self, width: u32, _palette: &Palette) -> String {

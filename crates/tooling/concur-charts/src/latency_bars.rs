@@ -44,35 +44,14 @@ impl LatencyBars {
 
 impl Picture for LatencyBars {
     fn question(&self) -> String {
-        "Who gains from the recommendation?".into()
+        "What latency does each group of clients see?".into()
     }
 
     fn answer(&self) -> String {
-        let [first, second, ..] = &self.rows[..] else { return "No other system was compared.".into() };
-        let unit = Unit::Milliseconds;
-        let pairs = self.groups.iter().zip(first.values.iter().copied().zip(second.values.iter().copied()));
-        let mut differences = Vec::from_iter(pairs.filter(|(_, (own, other))| is_drawable(*own) && is_drawable(*other)));
-        let scope = match differences.len() {
-            0 => return "No latency is known for both systems.".into(),
-            count if count < self.groups.len() => ", where both were measured",
-            _ => "",
-        };
-        let most = if differences.len() > 1 { " most" } else { "" };
-        differences.retain(|(_, (own, other))| unit.compare_shown(*own, *other).is_ne());
-        differences.sort_by(|(_, a), (_, b)| (a.0 - a.1).total_cmp(&(b.0 - b.1)));
-
-        let describe = |(group, (own, other)): &(&String, (f64, f64))| {
-            format!("on {}: {} instead of {}", inline_name(group), unit.text(*own), unit.text(*other))
-        };
-        let gain = differences.first().filter(|(_, (own, other))| own < other).map(describe);
-        let loss = differences.last().filter(|(_, (own, other))| own > other).map(describe);
-        let subject = format!("Against {}{scope}, {}", inline_name(&second.name), inline_name(&first.name));
-        match (gain, loss) {
-            (Some(gain), Some(loss)) => format!("{subject} gains most {gain}. It loses most {loss}."),
-            (Some(gain), None) => format!("{subject} gains{most} {gain}."),
-            (None, Some(loss)) => format!("{subject} gains nowhere, and loses{most} {loss}."),
-            (None, None) => format!("{subject} is equally fast everywhere."),
-        }
+        let first_bar = self.rows.first().and_then(|row| Some((row, self.groups.first()?, *row.values.first()?)));
+        let Some((row, group, ms)) = first_bar.filter(|(.., ms)| is_drawable(*ms)) else { return "No latency is known.".into() };
+        let [name, measure, group] = [&row.name, &self.measure, group].map(|text| inline_name(text));
+        format!("With {name}, the {measure} of {group} is {}.", Unit::Milliseconds.text(ms))
     }
 
     fn names(&self) -> Vec<String> {
@@ -117,16 +96,5 @@ mod tests {
         let rows = ["Raft (recommended)", "Raft with direct votes", "Raft (today)"].map(|name| Row::new(name, [1.0]));
         let bars = LatencyBars::new("mean latency", vec!["writes".into()], rows.into());
         assert_eq!(bars.bar_classes(&Palette::new(bars.names())), ["p0 tint0", "p1 tint0", "p0 tint1"]);
-    }
-
-    #[test]
-    fn answer_names_the_largest_gain_and_loss() {
-        let groups = ["writes in ohio", "writes in paris", "writes in tokyo"].map(String::from);
-        let rows = vec![Row::new("epaxos", [80.0, 90.0, 150.0]), Row::new("raft", [70.0, 100.0, 225.0])];
-        assert_eq!(
-            LatencyBars::new("mean latency", groups.into(), rows).answer(),
-            "Against raft, epaxos gains most on writes in tokyo: 150 ms instead of 225 ms. \
-             It loses most on writes in ohio: 80 ms instead of 70 ms."
-        );
     }
 }

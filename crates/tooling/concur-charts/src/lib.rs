@@ -16,7 +16,6 @@
 //!
 //! Simulation, measurement, ranking, file input and animation are out of scope.
 
-mod annotated;
 mod canvas;
 mod chart;
 mod cluster_map;
@@ -53,8 +52,7 @@ mod validation_curve;
 #[cfg(test)]
 mod tests;
 
-pub use annotated::Annotated;
-pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
+pub use crossovers::{Crossing, Crossovers};
 pub use fault_timeline::{FaultTimeline, Span};
 pub use inputs::{Inputs, RoundTripTable};
 pub use latency_bars::LatencyBars;

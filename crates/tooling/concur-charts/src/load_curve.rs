@@ -1,7 +1,7 @@
 //! A chart of latency against throughput.
 
 use crate::chart::{LineChart, finite_lines};
-use crate::text::{inline_name, join_with_and};
+use crate::text::inline_name;
 use crate::{Axis, Line, Palette, Picture, Unit};
 
 /// A chart of latency against throughput, which shows how much load each strategy sustains.
@@ -18,27 +18,14 @@ impl Picture for LoadCurve {
 
     fn answer(&self) -> String {
         let lines = finite_lines(&self.lines);
-        if lines.is_empty() {
-            return "No load was measured.".into();
-        }
-        let (saturated, unsaturated): (Vec<&Line>, Vec<&Line>) = lines.iter().partition(|line| find_knee(line).1);
-        let format_knees = |lines: Vec<&Line>| {
-            join_with_and(
-                &lines
-                    .iter()
-                    .map(|line| format!("{} with {}", Unit::PerSecond.text(find_knee(line).0), inline_name(&line.name)))
-                    .collect::<Vec<_>>(),
-            )
-        };
-        match (saturated.is_empty(), unsaturated.is_empty()) {
-            (true, _) => format!("Load does not double the median latency up to {}, the highest load measured.", format_knees(unsaturated)),
-            (_, true) => format!("Load doubles the median latency at {}.", format_knees(saturated)),
-            _ => format!(
-                "Load doubles the median latency at {}. It does not up to {}, the highest load measured.",
-                format_knees(saturated),
-                format_knees(unsaturated)
-            ),
-        }
+        let highest = lines.first().and_then(|line| Some((line, line.points.iter().max_by(|a, b| a.0.total_cmp(&b.0))?)));
+        let Some((line, &(rate, median_ms))) = highest else { return "No load was measured.".into() };
+        format!(
+            "With {}, the highest throughput drawn is {}, at a median latency of {}.",
+            inline_name(&line.name),
+            Unit::PerSecond.text(rate),
+            Unit::Milliseconds.text(median_ms)
+        )
     }
 
     fn names(&self) -> Vec<String> {
@@ -49,8 +36,8 @@ impl Picture for LoadCurve {
         let lines = finite_lines(&self.lines);
         let (x, y) = (Axis::new("throughput", Unit::PerSecond), Axis::new("median latency; p99 as a thin line", Unit::Milliseconds));
         let capacity_label = |line: &Line| match find_knee(line) {
-            (rate, true) => format!("doubles at {}", Unit::PerSecond.text(rate)),
-            (rate, false) => format!("flat up to {}", Unit::PerSecond.text(rate)),
+            (rate, true) => format!("median doubles at {}", Unit::PerSecond.text(rate)),
+            (rate, false) => format!("measured up to {}", Unit::PerSecond.text(rate)),
         };
         let legend_values = lines.iter().map(capacity_label).collect();
         LineChart { x: &x, y: &y, lines: &lines, legend_values, markers: Vec::new(), y_ticks: Vec::new(), x_scale_kind: None }
@@ -77,21 +64,7 @@ mod tests {
 
     #[test]
     fn knee_is_where_latency_doubles() {
-        let lines = vec![Line::new("epaxos", [(1e3, 2.0), (2e4, 3.0), (3e4, 5.0)]), Line::new("raft", [(1e3, 2.0), (1e4, 3.0)])];
-        let answer = LoadCurve { lines }.answer();
-        assert_eq!(
-            answer,
-            "Load doubles the median latency at 25k/s with epaxos. It does not up to 10k/s with raft, the highest load measured."
-        );
-    }
-
-    #[test]
-    fn flat_curve_has_no_knee() {
-        let lines = vec![Line::new("epaxos", [(100.0, 140.0), (16_000.0, 144.0)]), Line::new("raft", [(100.0, 147.0), (13_000.0, 147.0)])];
-        let answer = LoadCurve { lines }.answer();
-        assert_eq!(
-            answer,
-            "Load does not double the median latency up to 16k/s with epaxos and 13k/s with raft, the highest load measured."
-        );
+        assert_eq!(find_knee(&Line::new("epaxos", [(1e3, 2.0), (2e4, 3.0), (3e4, 5.0)])), (25_000.0, true));
+        assert_eq!(find_knee(&Line::new("raft", [(1e3, 2.0), (1e4, 3.0)])), (10_000.0, false));
     }
 }

@@ -85,15 +85,8 @@ impl Picture for NamespaceMaps {
         match &self.maps[..] {
             [] => Map::default().answer(),
             [only] => only.answer(),
-            maps => {
-                let sentence = |it: &NamespaceMap| {
-                    format!("`{}` is {}.{}", inline_name(&it.namespace), it.map.placement_phrase(), it.map.observers_sentence())
-                };
-                let mut sentences = Vec::from_iter(self.shown_maps().iter().map(sentence));
-                if maps.len() > MAPS_MAX {
-                    sentences.push(format!("Only {MAPS_MAX} of {} namespaces are drawn.", maps.len()));
-                }
-                sentences.join(" ")
+            [.., last] => {
+                format!("`{}` is {}.{}", inline_name(&last.namespace), last.map.placement_phrase(), last.map.observers_sentence())
             }
         }
     }
@@ -104,7 +97,11 @@ impl Picture for NamespaceMaps {
 
     fn footnotes(&self) -> Vec<String> {
         let sites = self.shown_maps().iter().flat_map(|it| &it.map.sites);
-        vec![format!("{} Latencies are medians.", crate::map::legend(&Vec::from_iter(sites)))]
+        let mut footnotes = vec![format!("{} Latencies are medians.", crate::map::legend(&Vec::from_iter(sites)))];
+        if self.maps.len() > MAPS_MAX {
+            footnotes.push(format!("Only {MAPS_MAX} of {} namespaces are drawn.", self.maps.len()));
+        }
+        footnotes
     }
 
     fn draw(&self, width: u32, palette: &Palette) -> String {

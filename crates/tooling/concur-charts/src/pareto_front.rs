@@ -43,9 +43,9 @@ impl Picture for ParetoFront {
     }
 
     fn answer(&self) -> String {
-        let Some((recommended, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
+        let Some(recommended) = self.candidates.first() else { return "No system was compared.".into() };
         let ms = |value: f64| Unit::Milliseconds.text(value);
-        let mut answer = match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
+        match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
             (true, true) if !self.has_failure() => {
                 format!("With {}, the mean latency is {} when healthy.", self.display_name(recommended), ms(recommended.now_ms))
             }
@@ -67,30 +67,7 @@ impl Picture for ParetoFront {
                 )
             }
             (false, _) => format!("The latency of {} is unknown.", self.display_name(recommended)),
-        };
-        let mut is_best_in_all_metrics = true;
-        let cost_label = if self.cost.unit == Unit::Bytes { "Less traffic" } else { "Cheaper" };
-        let healthy_latency: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
-        let after_failure: fn(&Candidate) -> f64 = if self.has_failure() { |candidate| candidate.after_ms } else { |_| 0.0 };
-        for (label, value, unit) in [
-            ("Faster when healthy", healthy_latency, &Unit::Milliseconds),
-            ("Faster after the failure", after_failure, &Unit::Milliseconds),
-            (cost_label, |candidate| candidate.cost, &self.cost.unit),
-        ] {
-            is_best_in_all_metrics &= !self.candidates.iter().any(|candidate| value(candidate).is_nan());
-            let better_candidates = others.iter().filter(|other| is_lower(unit, value(other), value(recommended)));
-            if let Some(other) = better_candidates.min_by(|a, b| value(a).total_cmp(&value(b))) {
-                let remark = if self.shown_candidates().contains(other) { "" } else { ", not drawn" };
-                answer += &format!(" {label}: {} ({}{remark}).", self.display_name(other), unit.text(value(other)));
-                is_best_in_all_metrics = false;
-            }
         }
-        match others.len() {
-            count if count > 1 && is_best_in_all_metrics => answer += &format!(" None of the other {count} is better in any metric."),
-            1 if is_best_in_all_metrics => answer += " The other candidate is not better in any metric.",
-            _ => {}
-        }
-        answer
     }
 
     fn names(&self) -> Vec<String> {
@@ -261,42 +238,4 @@ impl ParetoFront {
 
 fn is_lower(unit: &Unit, a: f64, b: f64) -> bool {
     a < b && unit.compare_shown(a, b).is_lt()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn answer_names_candidates_that_are_better_in_one_metric() {
-        let candidate =
-            |name: &str, now_ms, after_ms, cost| Candidate { name: name.into(), now_ms, after_ms, cost, ..Candidate::default() };
-        let picture = ParetoFront {
-            failure: "virginia is lost".into(),
-            cost: Axis::new("replicas", Unit::Of("replicas".into())),
-            candidates: vec![
-                candidate("epaxos", 104.0, 152.0, 5.0),
-                candidate("raft", 92.0, f64::INFINITY, 3.0),
-                candidate("mencius", 204.0, 268.0, 5.0),
-            ],
-        };
-        let answer = "With epaxos, the mean latency is 104 ms when healthy and 152 ms when virginia is lost. Faster when healthy: raft (92 ms). Cheaper: raft (3 replicas).";
-        assert_eq!(picture.answer(), answer);
-    }
-
-    #[test]
-    fn answer_reports_when_no_candidate_is_better() {
-        let candidate =
-            |detail: &str, now_ms| Candidate { name: "raft".into(), detail: detail.into(), now_ms, after_ms: f64::INFINITY, cost: 3.0 };
-        let answer = |candidates: &[Candidate]| ParetoFront { candidates: candidates.to_vec(), ..ParetoFront::default() }.answer();
-        let (first, second) = (candidate("in oregon", 70.0), candidate("in tokyo", 70.0));
-        let answer_without_detail = "With raft, the mean latency is 70 ms when healthy; the system is unavailable after the failure.";
-        assert_eq!(answer(std::slice::from_ref(&first)), answer_without_detail);
-        let answer_with_detail = answer_without_detail.replace("raft", "raft (in oregon)");
-        assert_eq!(
-            answer(&[first.clone(), second.clone()]),
-            format!("{answer_with_detail} The other candidate is not better in any metric.")
-        );
-        assert_eq!(answer(&[first, second.clone(), second]), format!("{answer_with_detail} None of the other 2 is better in any metric."));
-    }
 }

@@ -25,8 +25,8 @@ pub trait Picture {
     /// Returns the question, for use as a heading.
     fn question(&self) -> String;
 
-    /// Returns the answer as one or two sentences of plain text, computed from the data. If the data is insufficient, it says what is
-    /// missing.
+    /// Returns a sentence of plain text that reads values of the first series off the data. It compares nothing and concludes nothing. If
+    /// the data is insufficient, it says what is missing.
     fn answer(&self) -> String;
 
     /// Returns the names that need their own colour, the recommended one first.

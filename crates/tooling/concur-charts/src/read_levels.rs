@@ -39,26 +39,12 @@ impl Picture for ReadLevels {
     }
 
     fn answer(&self) -> String {
-        let saved_ms = |region: &RegionReads| region.strong_ms - region.local_ms;
-        let measured = Vec::from_iter(self.regions.iter().filter(|region| is_drawable(region.strong_ms) && is_drawable(region.local_ms)));
-        let Some(most_improved) = measured.iter().max_by(|a, b| saved_ms(a).total_cmp(&saved_ms(b))) else {
+        let measured = self.regions.iter().take(ROWS_MAX).filter(|region| is_drawable(region.strong_ms) && is_drawable(region.local_ms));
+        let Some(region) = measured.max_by(|a, b| a.strong_ms.total_cmp(&b.strong_ms)) else {
             return "No read latencies are known.".into();
         };
-        if measured.iter().all(|region| saved_ms(region) <= region.strong_ms * 0.05) {
-            let scope = if measured.len() < self.regions.len() { "measured region" } else { "region" };
-            return format!("Strong reads are about as fast as weaker reads in every {scope}.");
-        }
-        let [strong_text, local_text, staleness_text] = most_improved.values().map(|ms| Unit::Milliseconds.text(ms));
-        let staleness_clause = if most_improved.stale_ms > 0.0 {
-            format!("may miss the writes of the last {staleness_text}")
-        } else if most_improved.stale_ms.is_nan() {
-            "may miss recent writes".into()
-        } else {
-            "misses writes only if its replica lags".into()
-        };
-        let name = inline_name(&most_improved.name);
-        let opening = if measured.len() > 1 { format!("Clients in {name} save most:") } else { format!("In {name},") };
-        format!("{opening} a weaker read takes {local_text} instead of {strong_text}, and {staleness_clause}.")
+        let [strong, local] = [region.strong_ms, region.local_ms].map(|ms| Unit::Milliseconds.text(ms));
+        format!("In {}, a strong read takes {strong} and a weaker read {local}.", inline_name(&region.name))
     }
 
     fn draw(&self, width: u32, _palette: &Palette) -> String {
@@ -108,11 +94,5 @@ impl Picture for ReadLevels {
             canvas.text(0.0, y, Anchor::Start, TextStyle::Muted, &line);
         }
         canvas.finish(y + 8.0, self)
-    }
-}
-
-impl RegionReads {
-    fn values(&self) -> [f64; 3] {
-        [self.strong_ms, self.local_ms, self.stale_ms]
     }
 }

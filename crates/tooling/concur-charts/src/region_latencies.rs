@@ -1,7 +1,5 @@
 //! A table of latency by strategy and client region.
 
-use std::cmp::Ordering;
-
 use crate::scale::is_drawable;
 use crate::table::{Cell, Table};
 use crate::text::inline_name;
@@ -28,42 +26,12 @@ impl Picture for RegionLatencies {
         };
         let (name, region, latency) = (inline_name(&recommended.name), inline_name(region), Unit::Milliseconds.text(ms));
         let is_as_slow = |other_ms: &&f64| Unit::Milliseconds.text(**other_ms) == latency;
-        let mut answer = match recommended.values.iter().filter(is_as_slow).count() {
+        match recommended.values.iter().filter(is_as_slow).count() {
             _ if ms == f64::INFINITY => format!("With {name}, clients in {region} get no reply."),
             _ if self.regions.len() == 1 => format!("With {name}, clients in {region} wait {latency}."),
             count if count == self.regions.len() => format!("With {name}, clients in every region wait {latency}."),
             _ => format!("With {name}, clients in {region} wait longest: {latency}."),
-        };
-
-        let others = self.rows[1..].iter().filter_map(|row| Some((row, self.slowest_region(row)?)));
-        let Some((row, (region, lowest_ms))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return answer };
-        let is_complete = (0..self.regions.len()).all(|index| row.values.get(index).is_some_and(|ms| !ms.is_nan()));
-        answer += &match Unit::Milliseconds.compare_shown(lowest_ms, ms) {
-            _ if lowest_ms == f64::INFINITY => " With any other, some region gets no reply.".into(),
-            // A region that was not measured may be the slowest.
-            Ordering::Less | Ordering::Equal if !is_complete => String::new(),
-            Ordering::Greater if self.rows.len() == 2 => {
-                format!(
-                    " With {}, the slowest region is {}: {}.",
-                    inline_name(&row.name),
-                    inline_name(region),
-                    Unit::Milliseconds.text(lowest_ms)
-                )
-            }
-            Ordering::Greater => {
-                format!(" With any other system shown, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
-            }
-            Ordering::Less => {
-                format!(
-                    " With {}, no region waits longer than {} ({}).",
-                    inline_name(&row.name),
-                    Unit::Milliseconds.text(lowest_ms),
-                    inline_name(region)
-                )
-            }
-            Ordering::Equal => format!(" With {}, the worst latency is the same.", inline_name(&row.name)),
-        };
-        answer
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -130,31 +98,4 @@ impl RegionLatencies {
 /// Formats milliseconds without the unit.
 fn format_ms(ms: f64) -> String {
     Unit::Count.text(ms)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn answer_names_the_slowest_region() {
-        let mut picture = RegionLatencies {
-            regions: vec!["virginia".into(), "tokyo".into()],
-            rows: vec![Row::new("epaxos", [72.0, 152.0]), Row::new("raft", [72.0, 225.0])],
-        };
-        let answer = "With epaxos, clients in tokyo wait longest: 152 ms. With raft, the slowest region is tokyo: 225 ms.";
-        assert_eq!(picture.answer(), answer);
-        picture.rows.swap(0, 1);
-        assert!(picture.answer().ends_with("With epaxos, no region waits longer than 152 ms (tokyo)."), "{}", picture.answer());
-    }
-
-    #[test]
-    fn answer_covers_single_equal_and_unknown_strategies() {
-        let row = |name: &str| Row::new(name, [72.0, 152.0]);
-        let answer = |rows: &[Row]| RegionLatencies { regions: vec!["virginia".into(), "tokyo".into()], rows: rows.to_vec() }.answer();
-        let first_sentence = "With raft, clients in tokyo wait longest: 152 ms.";
-        assert_eq!(answer(&[row("raft")]), first_sentence);
-        assert_eq!(answer(&[row("raft"), row("paxos")]), format!("{first_sentence} With paxos, the worst latency is the same."));
-        assert_eq!(answer(&[Row::new("raft", [f64::NAN])]), "No latencies are known for raft.");
-    }
 }

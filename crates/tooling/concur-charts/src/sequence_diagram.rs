@@ -3,7 +3,7 @@
 use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder, vector_length};
 use crate::palette::Colour;
 use crate::scale::is_drawable;
-use crate::text::{self, TextStyle, inline_name, join_with_and};
+use crate::text::{self, TextStyle, inline_name};
 use crate::{Palette, Picture, Unit};
 
 /// A sequence diagram that highlights the critical path of one write.
@@ -54,24 +54,15 @@ impl Picture for SequenceDiagram {
         }
         let client_replica_name = inline_name(self.replica_name(self.client_at));
         let sentence_start = if self.strategy.is_empty() { "A".into() } else { format!("With {}, a", inline_name(&self.strategy)) };
-        let Some(response_ms) = self.answered_ms.filter(|ms| is_drawable(*ms)) else {
+        if !self.answered_ms.is_some_and(is_drawable) {
             return format!("{sentence_start} write in {client_replica_name} did not complete.");
-        };
-        let duration = Unit::Milliseconds.text(response_ms - self.begins_ms);
+        }
+
         let path = self.critical_path();
-        if path.is_empty() {
-            return format!("{sentence_start} write in {client_replica_name} takes {duration} and waits for no message.");
-        }
-        let hop = |message: &&Message| {
-            let duration = Unit::Milliseconds.text(message.received_ms - message.sent_ms);
-            format!("{} to {} ({duration})", inline_name(&message.kind), inline_name(self.replica_name(message.to)))
-        };
-        let mut hops: Vec<String> = path.iter().take(5).map(hop).collect();
-        if path.len() > hops.len() {
-            hops.push(format!("{} more", path.len() - hops.len()));
-        }
+        let Some(last) = path.last() else { return format!("{sentence_start} write in {client_replica_name} waits for no message.") };
         let count = if path.len() == 1 { "1 message".into() } else { format!("{} messages in a row", path.len()) };
-        format!("{sentence_start} write in {client_replica_name} takes {duration}. It waits for {count}: {}.", join_with_and(&hops))
+        let arrival = Unit::Milliseconds.text(last.received_ms - self.begins_ms);
+        format!("{sentence_start} write in {client_replica_name} waits for {count}, until {arrival}.")
     }
 
     fn names(&self) -> Vec<String> {
@@ -303,7 +294,7 @@ mod tests {
                 message("Appended", 2, 0, 1076.0, 1152.0),
             ],
         };
-        let answer = "With raft, a write in virginia takes 72 ms. It waits for 2 messages in a row: Append to oregon (36 ms) and Appended to virginia (36 ms).";
+        let answer = "With raft, a write in virginia waits for 2 messages in a row, until 72 ms.";
         assert_eq!(picture.answer(), answer);
     }
 
@@ -325,7 +316,7 @@ mod tests {
     #[test]
     fn answer_covers_local_and_incomplete_writes() {
         let local_write = SequenceDiagram { replicas: vec!["oregon".into()], answered_ms: Some(0.2), ..SequenceDiagram::default() };
-        assert_eq!(local_write.answer(), "A write in oregon takes 0.2 ms and waits for no message.");
+        assert_eq!(local_write.answer(), "A write in oregon waits for no message.");
         assert_eq!(SequenceDiagram { answered_ms: None, ..local_write }.answer(), "A write in oregon did not complete.");
     }
 }

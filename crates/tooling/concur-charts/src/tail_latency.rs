@@ -1,7 +1,5 @@
 //! A chart of tail latency: the fraction of operations slower than a given time.
 
-use std::cmp::Ordering;
-
 use crate::chart::{LineChart, Marker};
 use crate::scale::{ScaleKind, is_drawable};
 use crate::text::inline_name;
@@ -26,26 +24,7 @@ impl Picture for TailLatency {
         let series = self.sorted_latencies_where(|ms| is_drawable(ms) || ms == f64::INFINITY);
         let Some((recommended, latencies)) = series.first() else { return "No operations were measured.".into() };
         let ms = |latencies: &[f64], share: f64| Unit::Milliseconds.text(quantile(latencies, share));
-        let mut answer = format!("With {}, operations take {} (median)", inline_name(recommended), ms(latencies, 0.5));
-        answer += &format!(" and {} (p99).", ms(latencies, 0.99));
-        if latencies.len() < 100 {
-            answer += &format!(" The sample has only {} operations.", latencies.len());
-        }
-        let other_p99s = series[1..].iter().map(|(name, latencies)| (name, quantile(latencies, 0.99)));
-        if let Some((other, best_p99)) = other_p99s.min_by(|a, b| a.1.total_cmp(&b.1)) {
-            let own_p99 = quantile(latencies, 0.99);
-            let (other, ms) = (inline_name(other), Unit::Milliseconds.text(best_p99));
-            answer += &match Unit::Milliseconds.compare_shown(best_p99, own_p99) {
-                Ordering::Less => format!(" The tail of {other} is shorter: {ms}."),
-                Ordering::Greater => format!(" Every other tail is longer; {other} is next with {ms}."),
-                Ordering::Equal => format!(" The tail of {other} is equally long."),
-            };
-        }
-        if let Some(goal) = self.goal_ms.filter(|goal| is_drawable(*goal)) {
-            let relation = if quantile(latencies, 0.99) <= goal { "within" } else { "above" };
-            answer += &format!(" The p99 of {} is {relation} the goal of {}.", inline_name(recommended), Unit::Milliseconds.text(goal));
-        }
-        answer
+        format!("With {}, the median is {} and the p99 is {}.", inline_name(recommended), ms(latencies, 0.5), ms(latencies, 0.99))
     }
 
     fn names(&self) -> Vec<String> {
@@ -121,35 +100,4 @@ fn ccdf_points(latencies: &[f64]) -> Vec<(f64, f64)> {
         share = remaining_share;
     }
     points
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn answer_reports_median_p99_and_goal() {
-        let latencies = (1..=1000).rev().map(f64::from);
-        let tail = TailLatency { rows: vec![Row::new("raft", latencies)], goal_ms: Some(900.0) };
-        assert_eq!(
-            tail.answer(),
-            "With raft, operations take 500 ms (median) and 990 ms (p99). The p99 of raft is above the goal of 900 ms."
-        );
-    }
-
-    #[test]
-    fn tails_are_compared_by_p99() {
-        let answer = |other_p99s: &[(&str, f64)]| {
-            let row = |(name, factor): &(&str, f64)| Row::new(*name, (1..=100).map(|at| f64::from(at) * factor));
-            TailLatency { rows: [("raft", 1.0)].iter().chain(other_p99s).map(row).collect(), goal_ms: None }.answer()
-        };
-        let first_sentence = "With raft, operations take 50 ms (median) and 99 ms (p99).";
-        assert_eq!(answer(&[]), first_sentence);
-        assert_eq!(answer(&[("paxos", 1.0)]), format!("{first_sentence} The tail of paxos is equally long."));
-        assert_eq!(
-            answer(&[("paxos", 3.0), ("epaxos", 2.0)]),
-            format!("{first_sentence} Every other tail is longer; epaxos is next with 198 ms.")
-        );
-        assert_eq!(answer(&[("paxos", 3.0), ("epaxos", 0.5)]), format!("{first_sentence} The tail of epaxos is shorter: 50 ms."));
-    }
 }

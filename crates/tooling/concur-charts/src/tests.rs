@@ -99,13 +99,6 @@ impl Generator {
                 crossings: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
                 today: self.optional_number(),
             }),
-            Box::new(crate::ConfirmedCrossovers(Crossovers {
-                axis: self.axis(),
-                measure: self.axis(),
-                lines: self.vec_of(9, Self::line),
-                crossings: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
-                today: self.optional_number(),
-            })),
             Box::new(crate::Inputs { entries: self.vec_of(8, |generator| (generator.name(), generator.name())) }),
             Box::new(crate::RoundTripTable { rows: self.vec_of(15, Self::row), estimated_cells: vec![(0, 1)], sources: self.name() }),
             Box::new(crate::Map {

@@ -48,9 +48,7 @@ impl Picture for TextTable {
         };
         let row = |cells: &Vec<String>| format!("<tr>{}</tr>\n", String::from_iter(cells.iter().zip(&self.columns).map(cell)));
         let rows = String::from_iter(self.rows.iter().map(row));
-        format!(
-            "<div class=\"text-table\"><table>\n<thead><tr>{headers}</tr></thead>\n<tbody>\n{rows}</tbody></table></div>\n<p><b>{}</b></p>\n",
-            prose_html(&self.caption)
-        )
+        let caption = if self.caption.is_empty() { String::new() } else { format!("<p><b>{}</b></p>\n", prose_html(&self.caption)) };
+        format!("<div class=\"text-table\"><table>\n<thead><tr>{headers}</tr></thead>\n<tbody>\n{rows}</tbody></table></div>\n{caption}")
     }
 }

@@ -14,6 +14,11 @@ impl Axis {
     pub fn new(name: impl Into<String>, unit: Unit) -> Self {
         Self { name: name.into(), unit }
     }
+
+    /// Returns its name for a sentence, or the fallback if it has none.
+    pub(crate) fn name_or(&self, fallback: &str) -> String {
+        if self.name.trim().is_empty() { fallback.into() } else { crate::text::inline_name(&self.name) }
+    }
 }
 
 /// The unit of a number.
@@ -108,6 +113,11 @@ impl Unit {
     /// Returns whether higher values are better, which holds only for rates.
     pub(crate) fn is_higher_better(&self) -> bool {
         matches!(self, Unit::PerSecond)
+    }
+
+    /// Returns "highest" or "lowest", whichever describes the best value.
+    pub(crate) fn best_adjective(&self) -> &'static str {
+        if self.is_higher_better() { "highest" } else { "lowest" }
     }
 
     fn select_prefix(&self, value: f64) -> (f64, &'static str) {

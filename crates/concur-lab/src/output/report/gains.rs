@@ -1,7 +1,6 @@
 //! The figure that shows which clients gain from the recommendation.
 
 use crate::model::distribution::Sample;
-use crate::model::text::format_latency;
 use crate::output::captioned::Captioned;
 use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
@@ -9,7 +8,7 @@ use crate::search::picks::PickLabel;
 use concur::Objective;
 use concur_charts::{LatencyBars, Row};
 
-/// A kind of operation with a smaller share gets a footnote, because its bars would look as important as the others.
+/// A kind of operation with a smaller share is left out, because its bars would look as important as the others.
 const DRAWN_SHARE_MIN: f64 = 0.01;
 
 impl Comparison<'_> {
@@ -40,9 +39,8 @@ impl Comparison<'_> {
                     let values = latencies_ms(&|sample| sample.is_read == is_read && sample.place == region);
                     groups.extend(values.map(|values| (format!("{kind} in {}", self.space.places.names[region]), values)));
                 }
-            } else if let Some(values) = latencies_ms(&|sample| sample.is_read == is_read) {
-                let values = Vec::from_iter(values.into_iter().map(format_latency)).join(" instead of ");
-                note = format!("The rare {kind} have no bars of their own. Their {measure} is {values}.");
+            } else if share > 0.0 {
+                note = format!("The rare {kind} have no bars of their own.");
             }
         }
         if let Some(values) = latencies_ms(&|_| true).filter(|_| groups.len() > 1) {

@@ -1,25 +1,18 @@
 //! The figures for the simulated latencies: by candidate, region, quantile, conflict rate, load and number of replicas.
 
 use crate::model::distribution::Distribution;
-use crate::model::parallel::parallel_map;
 use crate::model::placements::{placement_count, rank_candidates};
 use crate::model::search_space::SearchSpace;
-use crate::model::text::{join_list, round_approximately, to_ms};
-use crate::model::trial::{Conditions, Trial, run_trial};
+use crate::model::text::{join_list, to_ms};
+use crate::model::trial::{Conditions, Trial};
 use crate::output::captioned::Captioned;
 use crate::search::candidate_result::{CandidateResult, mean_of};
 use crate::search::comparison::Comparison;
 use crate::search::curve::{Axis, Curve, Metric};
-use crate::search::successive_halving::{Runner, SearchError};
+use crate::search::successive_halving::Runner;
 use concur::DecisionMaking;
-use concur_charts::{
-    Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit,
-    ValidationCurve,
-};
+use concur_charts::{Axis as Label, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit, ValidationCurve};
 
-const MACHINE_NOTE: &str = "Machines have two cores; `concur bench` measures yours.";
-/// How many seeds measure the spread at saturation.
-const SATURATION_SEEDS: u64 = 3;
 /// The numbers of replicas in the validation curve, in addition to those of the scenario.
 const CURVE_REPLICA_COUNTS: [usize; 3] = [3, 5, 7];
 /// An additional number of replicas is omitted if it has more placements than this.
@@ -55,7 +48,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// The p99 latency by the conflict rate, with its confirmed crossover.
+    /// The p99 latency by the conflict rate.
     pub fn conflict_crossovers(&self) -> Crossovers {
         self.crossover_chart(Axis::Conflicts, Metric::P99)
     }
@@ -63,11 +56,6 @@ impl Comparison<'_> {
     /// The curve on which the first confirmed crossover lies, or else the p99 latency by the conflict rate.
     pub fn first_crossover(&self) -> Crossovers {
         self.crossovers.first().map_or_else(|| self.conflict_crossovers(), |first| self.crossover_chart(first.axis, first.measure))
-    }
-
-    /// That curve, with a sentence on what it shows. The verdict names the crossovers on the other curves.
-    pub(super) fn crossover_figure(&self) -> Captioned {
-        self.with_placements(ConfirmedCrossovers(self.first_crossover()), "")
     }
 
     fn crossover_chart(&self, axis: Axis, metric: Metric) -> Crossovers {
@@ -80,16 +68,13 @@ impl Comparison<'_> {
             (Axis::Load, Some(rate)) => (Label::new("operations a second", Unit::Count), rate),
         };
         let scale = if axis == Axis::Load { today } else { 1.0 };
-        let position = |at: f64| if axis == Axis::Load { round_approximately(at * scale) } else { at };
         let shown_crossovers = self.crossovers.iter().filter(|crossover| (crossover.axis, crossover.measure) == (axis, metric));
-        let runs = self.curve_runs(curve, shown_crossovers.clone().map(|crossover| &self.standings[crossover.place]));
+        let runs = self.curve_runs(curve, shown_crossovers.map(|crossover| &self.standings[crossover.place]));
         Crossovers {
             axis: label,
             measure: Label::new(format!("{} latency", metric.name()), Unit::Milliseconds),
             lines: self.curve_lines(curve, &runs, |value, trials| (value * scale, metric.of(trials))),
-            crossings: shown_crossovers
-                .map(|crossover| Crossing { at: position(crossover.at), winner: self.label(&self.standings[crossover.place]) })
-                .collect(),
+            crossings: Vec::new(),
             today: Some(today),
         }
     }
@@ -119,18 +104,18 @@ impl Comparison<'_> {
         }
     }
 
-    /// That distribution, with a caption that names the kind of operation.
+    /// That distribution, with a note that names the kind of operation.
     pub(super) fn tail_figure(&self) -> Captioned {
-        let kind = if self.space.workload.reads >= 1.0 { "reads" } else { "writes" };
-        let figure = self.with_placements(self.tail_latency(), &format!("Only {kind} are drawn."));
-        let mut answer = figure.answer.replacen("operations take", &format!("{kind} take"), 1);
+        let is_read = self.space.workload.reads >= 1.0;
+        let kind = if is_read { "reads" } else { "writes" };
+        let mut note = format!("Only {kind} are drawn.");
+
         // The figure has quantiles in place of samples, so it cannot tell that these are few.
-        let samples = self.best().now.iter().flat_map(|trial| &trial.samples);
-        let count = samples.filter(|sample| sample.is_read == (self.space.workload.reads >= 1.0)).count();
+        let count = self.best().now.iter().flat_map(|trial| &trial.samples).filter(|sample| sample.is_read == is_read).count();
         if count < 100 {
-            answer += &format!(" The sample has only {count} {kind}.");
+            note += &format!(" The first line has only {count} samples.");
         }
-        Captioned { answer, ..figure }
+        self.with_placements(self.tail_latency(), &note)
     }
 
     /// The latency by the throughput, up to saturation.
@@ -144,46 +129,6 @@ impl Comparison<'_> {
             line.band = band.points;
         }
         LoadCurve { lines }
-    }
-
-    /// That curve, with the spread over seeds at saturation.
-    pub(super) fn load_figure(&self) -> Result<Captioned, SearchError> {
-        let mut figure = self.with_placements(self.load_curve(), MACHINE_NOTE);
-        if let Some(spread) = self.saturation_spread()? {
-            figure.footnotes.insert(0, spread);
-        }
-        Ok(figure)
-    }
-
-    /// The range over seeds at the recommended line's first point beyond its knee, or else at its last point.
-    fn saturation_spread(&self) -> Result<Option<String>, SearchError> {
-        let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return Ok(None) };
-        let Some((index, points)) = curve.lines.first().filter(|(_, points)| !points.is_empty()) else { return Ok(None) };
-        let median_ms = |trials: &Vec<Trial>| Distribution::new(trials.iter().flat_map(|trial| &trial.samples)).quantile_ms(0.5);
-        let medians_ms = Vec::from_iter(points.iter().map(median_ms));
-        let knee = (1..points.len()).find(|&point| medians_ms[..point].iter().any(|earlier_ms| medians_ms[point] > 2.0 * earlier_ms));
-        let (point, situation) = knee.map_or((points.len() - 1, "At the highest load"), |point| (point, "Near saturation"));
-
-        let (result, mut trials) = (&self.standings[*index], points[point].clone());
-        let space = self.space_of(result);
-        let conditions =
-            Conditions { answers_max: trials[0].latencies_ms.len().max(1), ..Axis::Load.conditions(space, curve.values[point]) };
-        let seeds = Vec::from_iter((trials.len() as u64..SATURATION_SEEDS).map(|offset| self.runner.first_seed.wrapping_add(offset)));
-        for trial in parallel_map(self.runner.threads, &seeds, |seed| run_trial(space, &result.ranked.candidate, &conditions, *seed)) {
-            trials.push(trial?);
-        }
-
-        let range = |unit: Unit, statistic: fn(&Trial) -> f64| {
-            let [low, high] = [f64::min, f64::max].map(|pick| unit.text(trials.iter().map(statistic).fold(f64::NAN, pick)));
-            if low == high { low } else { format!("{low} to {high}") }
-        };
-        Ok(Some(format!(
-            "{situation}, {} seeds give {} {}, with a median of {}.",
-            trials.len(),
-            self.label(result),
-            range(Unit::PerSecond, |trial| trial.throughput),
-            range(Unit::Milliseconds, |trial| trial.quantile_ms(0.5))
-        )))
     }
 
     /// The mean latency by the number of replicas, among candidates that meet the constraints.
@@ -218,9 +163,11 @@ impl Comparison<'_> {
         }
     }
 
-    pub(super) fn replicas_note(&self) -> String {
+    /// That curve, with a note on its points.
+    pub(super) fn replicas_figure(&self) -> Captioned {
         let counts = join_list(self.space.counts.iter().map(usize::to_string), "or");
-        format!("Each point has its best placement. The search covered {counts} replicas.")
+        let note = format!("Each point is calculated for its own best placement and quorums. The search covered {counts} replicas.");
+        Captioned { footnotes: vec![note], ..self.with_colours(self.replica_count_curve()) }
     }
 
     /// The runs of the drawn systems and of `others` along a curve. The search varied only the best candidate of each strategy, so any

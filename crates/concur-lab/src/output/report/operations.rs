@@ -1,11 +1,10 @@
 //! The figures for single operations in the recommended system: the messages of one write, and reads by level.
 
-use crate::model::search_space::SearchSpace;
 use crate::model::text::{format_latency, to_ms};
 use crate::model::trial::{Conditions, build_load};
 use crate::search::comparison::Comparison;
 use crate::search::successive_halving::SearchError;
-use concur::{Level, Workload};
+use concur::Level;
 use concur_charts::{Message, ReadLevels, RegionReads, SequenceDiagram};
 use concur_simulator::load::{Clients, Cost, Load, MessageRecord, run};
 use std::time::Duration;
@@ -106,28 +105,5 @@ impl Comparison<'_> {
             self.label(self.best())
         );
         Ok(ReadLevels { regions: space.clients.iter().enumerate().map(region).collect(), caption })
-    }
-
-    /// The gain of the observers that weaker reads would justify, and that this system lacks.
-    pub(super) fn observers_note(&self) -> Option<String> {
-        let workload = Workload { reads: 1.0, level: Some(Level::Eventual), ..Workload::default() };
-        let space = SearchSpace { workload, ..self.space.clone() };
-        let members = self.space.member_regions(&self.best().ranked.candidate);
-        let observers = space.possible_observers(&members);
-        let subject = match observers.len() {
-            0 => return None,
-            1 => "An observer",
-            _ => "Observers",
-        };
-
-        let distance_ms = |regions: &[usize], client: usize| space.nearest_replica(regions, &[], client).0;
-        let gain_ms = |client: usize| distance_ms(&members, client) - distance_ms(&observers, client);
-        let client = space.clients.iter().map(|(client, _)| *client).max_by(|a, b| gain_ms(*a).total_cmp(&gain_ms(*b)))?;
-        Some(format!(
-            "{subject} in {} would shorten weaker reads: in {}, to about {}.",
-            space.places.join_names(&observers, "and"),
-            space.places.names[client],
-            format_latency(distance_ms(&observers, client).ceil())
-        ))
     }
 }
