@@ -184,7 +184,7 @@ impl LabArgs {
                 true => details_text(&comparison, &result) + &self.all_next_steps(&result, apply_file_name),
                 false => self.next_command(&scenario.scenario, &result, apply_file_name),
             };
-            let text = format!("{}\n{details}", screen::render(&result));
+            let text = format!("{}\n{details}", screen::render(&result, &comparison.ranking_table()));
             if self.commands { format!("{text}\n{}", result.commands) } else { text }
         })
     }

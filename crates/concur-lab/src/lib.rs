@@ -61,7 +61,7 @@ pub use output::commands::{ClusterCommands, NamespaceCommands};
 pub use output::file_edit::EditError;
 pub use output::report::{FIGURES, needs_figure};
 pub use output::requirements::Requirements;
-pub use output::search_result::{SearchResult, VerdictTable};
+pub use output::search_result::{RankedSystem, SearchResult, VerdictTable};
 pub use search::candidate_result::CandidateResult;
 pub use search::choice::DepartureKind;
 pub use search::comparison::Comparison;

@@ -14,6 +14,7 @@ pub(crate) mod neighbours;
 pub(crate) mod picks;
 pub(crate) mod recommended_survival;
 pub(crate) mod result;
+pub(crate) mod rivals;
 pub(crate) mod spread;
 pub(crate) mod steps;
 pub(crate) mod successive_halving;

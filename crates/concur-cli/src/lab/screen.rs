@@ -1,7 +1,7 @@
 //! The verdict in a terminal: its table, the notes on it, the reason and the warnings. Text is wrapped, and never cut.
 
 use crate::terminal::output::Table;
-use concur_charts::SystemTable;
+use concur_charts::{SystemTable, TextTable};
 use concur_lab::SearchResult;
 use textwrap::core::{Word, break_words, display_width};
 use textwrap::wrap_algorithms::wrap_first_fit;
@@ -11,14 +11,20 @@ const COLUMNS_MAX: usize = 100;
 const COLUMN_GAP: usize = 2;
 
 /// The verdict, without the next steps.
-pub(super) fn render(result: &SearchResult) -> String {
+pub(super) fn render(result: &SearchResult, ranking: &TextTable) -> String {
     let table = &result.table;
     let mut text = render_grid(&table.columns, &table.rows);
     text += &format!("{}\n", paragraph(&table.total));
     text.extend(table.notes.iter().map(|note| paragraph(note)));
 
-    text.push('\n');
-    text.extend(result.explanations().iter().map(|(label, explanation)| paragraph(&format!("{label}: {explanation}"))));
+    text += &format!("\n{}", paragraph(&format!("Why: {}", result.reason)));
+    text += &render_grid(&ranking.columns, &ranking.rows);
+
+    let explanations = result.explanations();
+    if !explanations.is_empty() {
+        text.push('\n');
+    }
+    text.extend(explanations.iter().map(|(label, explanation)| paragraph(&format!("{label}: {explanation}"))));
     text
 }
 

@@ -18,16 +18,6 @@ pub(crate) fn format_dollars(dollars: f64) -> String {
     format!("${:.0}", dollars.abs())
 }
 
-/// A difference of latencies, with its sign.
-pub(crate) fn format_latency_difference(latency_ms: f64) -> String {
-    format!("{}{}", if latency_ms <= -0.5 { "−" } else { "+" }, format_latency(latency_ms.abs().round()))
-}
-
-/// "64 ms instead of 88 ms", or the adverb and the value if both read the same, as in "still 64 ms".
-pub(crate) fn contrast_values([own, other]: [String; 2], adverb: &str) -> String {
-    if own == other { format!("{adverb} {own}") } else { format!("{own} instead of {other}") }
-}
-
 pub(crate) fn format_percent(share: f64) -> String {
     Unit::Share.text(share)
 }

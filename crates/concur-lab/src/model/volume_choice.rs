@@ -11,8 +11,8 @@ pub(crate) enum VolumeChoice {
     Stated(Fanout),
     /// Thrifty, because it was faster in the simulator.
     Measured {
-        /// The best score with broadcast; `None` if broadcast cannot sustain the workload.
-        broadcast_score: Option<f64>,
+        /// Whether broadcast cannot sustain the workload.
+        is_needed: bool,
     },
 }
 

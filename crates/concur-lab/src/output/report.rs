@@ -110,22 +110,32 @@ impl Comparison<'_> {
         let names = Vec::from_iter(self.drawn_results().into_iter().map(|result| self.label(result)));
         let result = self.result();
         let table = TextTable::new(result.table.columns.clone(), result.table.rows.clone(), &result.table.total);
+        let mut overview = result.explanations();
+        let next_step = match result.commands.is_empty() {
+            true => "The running cluster needs no change.",
+            false => "Try it on one machine with `concur serve --config system.toml`.",
+        };
+        overview.push(("Next step".into(), next_step.into()));
         // The first name of a page gets the solid line.
         let opening = Captioned {
             question: "What should I run?".into(),
             footnotes: result.table.notes.clone(),
-            overview: result.explanations(),
+            overview,
             names: names.clone(),
             ..Captioned::new(table)
         };
         let mut sections: Vec<Section> = vec![opening.into()];
+        if !result.ranking.is_empty() {
+            let question = "Why this system?".into();
+            sections.push(Captioned { question, answer: result.reason.clone(), ..Captioned::new(self.ranking_table()) }.into());
+        }
         sections.extend(arrange_chapters(figures, &self.placement_footnotes(&names)));
 
         Page {
             title: title.into(),
             verdict: self.report_heading(&result),
             summary: Vec::new(),
-            run: Vec::from_iter((!self.commands().is_empty()).then(|| "concur serve --config system.toml".into())),
+            run: Vec::new(),
             sections,
             made: vec![
                 ("Candidates".into(), format!("{} ranked, {} simulated", self.seen, self.standings.len())),

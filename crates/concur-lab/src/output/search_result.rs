@@ -1,7 +1,6 @@
 //! `SearchResult` is the owned, serialisable summary of a search.
 
 use crate::model::cost::MonthlyCost;
-use crate::model::search_space::DEFAULT_NAMESPACE;
 use crate::output::commands::ClusterCommands;
 use crate::search::curve::Crossover;
 use crate::search::departures::Departure;
@@ -27,7 +26,9 @@ pub struct SearchResult {
     pub table: VerdictTable,
     /// What to run: for the default namespace, and then for each one that the scenario declares.
     pub headline: Vec<String>,
-    /// Why the default namespace gets this system.
+    /// The recommendation for the default namespace and its rivals, with the figures by which they were ranked.
+    pub ranking: Vec<RankedSystem>,
+    /// The rule behind the `ranking`.
     pub reason: String,
     /// The ways in which the recommendation defeats the scenario's purpose, or is uncertain.
     pub warnings: Vec<String>,
@@ -43,7 +44,7 @@ pub struct SearchResult {
     pub recommendations: Vec<Recommendation>,
     /// The keyspaces that take the loads which one namespace cannot carry.
     pub keyspaces: Vec<SizedKeyspace>,
-    /// What other layouts would gain and cost. The lab has not chosen them.
+    /// Other layouts that would be faster. The lab has not chosen them.
     pub suggestions: Vec<String>,
     /// The confirmed crossovers of the default namespace.
     pub crossovers: Vec<Crossover>,
@@ -91,12 +92,32 @@ pub struct VerdictTable {
     pub notes: Vec<String>,
 }
 
+/// The recommendation or one of its rivals. The figures are values of the objective, averaged over the seeds: ms, US dollars a month, or
+/// for throughput the ms that 100,000 operations take.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RankedSystem {
+    /// Its name in the report.
+    pub name: String,
+    /// The system and its latencies.
+    pub system: Recommendation,
+    /// The value while nothing fails.
+    pub healthy: f64,
+    /// The value for the same clients after the `failure`.
+    pub after_failure: Option<f64>,
+    /// The failure that hurts it most. `None` if no failure counts, or if it has no score.
+    pub failure: Option<String>,
+    /// Three quarters of `healthy` and one quarter of `after_failure`, or else `healthy` alone. `None` for a rival that stops in a failure
+    /// which it must survive.
+    pub score: Option<f64>,
+    /// The part of the rule that decided. It refers to other systems as rows, which are counted from 1.
+    pub outcome: String,
+}
+
 impl SearchResult {
-    /// The prose that follows the [`table`](Self::table), each paragraph with its label: the reason, the warnings and the suggestions.
+    /// The warnings and the suggestions, each with its label.
     pub fn explanations(&self) -> Vec<(String, String)> {
-        let label = if self.recommendations.len() > 1 { format!("Why, for `{DEFAULT_NAMESPACE}`") } else { "Why".into() };
-        let mut explanations = Vec::from_iter((!self.reason.is_empty()).then(|| (label, self.reason.clone())));
-        explanations.extend(self.warnings.iter().map(|warning| ("Warning".into(), warning.clone())));
+        let mut explanations = Vec::from_iter(self.warnings.iter().map(|warning| ("Warning".into(), warning.clone())));
         explanations.extend(self.suggestions.iter().map(|suggestion| ("Option".into(), suggestion.clone())));
         explanations
     }

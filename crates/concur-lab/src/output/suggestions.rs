@@ -1,10 +1,10 @@
-//! Layouts that would be faster, at a price that only the user can judge. Their figures are the network delays of the
-//! closed forms, which say little about a system near saturation.
+//! Layouts that would be faster, at a price that only the user can judge. The closed forms decide whether to suggest them, which says
+//! little about a system near saturation. They are not simulated, so the sentences give no latencies.
 
 use crate::model::candidate::Candidate;
 use crate::model::placements::rank_candidates;
 use crate::model::search_space::{NAMESPACES_MAX, SearchSpace};
-use crate::model::text::{format_latency, join_list, to_ms};
+use crate::model::text::{join_list, to_ms};
 use crate::search::choice::is_noticeable;
 use crate::search::comparison::Comparison;
 use crate::search::namespaces::has_own_load;
@@ -26,7 +26,7 @@ const LEASE_STEP_MS: f64 = 50.0;
 const LEASE_MAX_MS: f64 = 500.0;
 
 impl Comparison<'_> {
-    /// What a namespace per region and `local_reads` would gain and cost, where they would pay. The lab chooses neither.
+    /// A namespace per region and `local_reads`, where they would pay. The lab chooses neither.
     pub fn suggestions(&self) -> Vec<String> {
         let suggest = || self.suggest_regional_namespaces().into_iter().chain(self.suggest_local_reads()).collect();
         self.suggestions.get_or_init(suggest).clone()
@@ -46,15 +46,12 @@ impl Comparison<'_> {
 
         let mut regional_ms = 0.0;
         let mut phrases = Vec::new();
-        let mut member_regions = Vec::new();
         for group in &groups {
             let share: f64 = group.iter().map(|(_, share)| share).sum();
-            let (write_ms, regions) =
-                regional_namespace(space, group.iter().map(|&(region, own_share)| (region, own_share / share)).collect())?;
+            let clients = group.iter().map(|&(region, own_share)| (region, own_share / share)).collect();
+            regional_ms += share * regional_write_ms(space, clients)?;
             let names = Vec::from_iter(group.iter().map(|&(region, _)| space.places.names[region].as_str()));
-            member_regions.extend(regions);
-            regional_ms += share * write_ms;
-            phrases.push(format!("{} for {}", format_latency(write_ms), names.join(" with ")));
+            phrases.push(format!("for {}", names.join(" with ")));
         }
 
         let shared_ms = mean_write_ms(space, &self.best().ranked.candidate);
@@ -63,27 +60,10 @@ impl Comparison<'_> {
         }
         let example = Vec::from_iter(groups[0].iter().map(|&(region, _)| format!("{:?} = 1", space.places.names[region]))).join(", ");
         Some(format!(
-            "If the data can be divided by region, a namespace for each would cut the mean network delay of a write from {} to about \
-             {}: {}.{} To price their nodes, add a `[[namespace]]` for each, with a `name` and its own clients, as in \
-             `clients = {{ {example} }}`.",
-            format_latency(shared_ms),
-            format_latency(regional_ms),
-            join_list(phrases, "and"),
-            self.longer_pause_sentence(&member_regions).unwrap_or_default()
+            "If the data can be divided by region, separate namespaces {} would keep writes near their clients. To get their latencies \
+             and price, add a `[[namespace]]` for each, with a `name` and its own clients, as in `clients = {{ {example} }}`.",
+            join_list(phrases, "and")
         ))
-    }
-
-    /// The price of further nodes in these regions, after a space. The timeouts follow the longest round trip of the whole cluster.
-    fn longer_pause_sentence(&self, added_regions: &[String]) -> Option<String> {
-        let mut wide_space = self.space.with_regions(added_regions);
-        let mut nodes = self.node_regions();
-        nodes.extend(added_regions.iter().filter_map(|name| wide_space.places.find(name)));
-        wide_space.cluster_diameter = wide_space.places.diameter(&nodes);
-
-        let election = |space: &SearchSpace<'_>| format_latency(to_ms(space.election_timeout(&self.best().ranked.candidate)));
-        let (before, after) = (election(&self.space), election(&wide_space));
-        (before != after)
-            .then(|| format!(" Every failover would pause longer, as the election timeout rises from {before} to about {after}."))
     }
 
     fn suggest_local_reads(&self) -> Option<String> {
@@ -102,18 +82,6 @@ impl Comparison<'_> {
     }
 }
 
-impl SearchSpace<'_> {
-    /// The clients' mean network delay for a strong read, without `local_reads` and with it.
-    pub(crate) fn strong_and_local_read_ms(&self, candidate: &Candidate) -> [f64; 2] {
-        let members = self.member_regions(candidate);
-        let mut strong_space = self.clone();
-        strong_space.workload.level = Some(Level::Strong);
-
-        let mean_ms = |latency_ms: &dyn Fn(usize) -> f64| self.clients.iter().map(|&(region, share)| share * latency_ms(region)).sum();
-        [mean_ms(&|region| strong_space.read_ms(candidate, region, &[])), mean_ms(&|region| self.nearest_replica(&members, &[], region).0)]
-    }
-}
-
 /// The regions with clients and their shares, in groups that are far from each other.
 fn client_groups(space: &SearchSpace<'_>) -> Vec<Vec<(usize, f64)>> {
     let mut groups: Vec<Vec<(usize, f64)>> = Vec::new();
@@ -127,8 +95,8 @@ fn client_groups(space: &SearchSpace<'_>) -> Vec<Vec<(usize, f64)>> {
     groups
 }
 
-/// The mean write latency and the regions of the simplest namespace for these clients, among those that a search would offer it.
-fn regional_namespace(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Option<(f64, Vec<String>)> {
+/// The mean write latency of the simplest namespace for these clients, among those that a search would offer it.
+fn regional_write_ms(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Option<f64> {
     let strategy = space.strategies.iter().find(|strategy| strategy.0.traits.has_leader).or(space.strategies.first())?;
     let voter_count = space.counts.iter().find(|count| **count > 2 * space.goals.regions_lost)?;
     let own_space = SearchSpace {
@@ -142,15 +110,14 @@ fn regional_namespace(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Op
     let may_add_regions = !keeps_regions(space.scenario) && !space.depends_on_its_regions();
     let own_space = may_add_regions.then(|| widen(&own_space)).flatten().unwrap_or(own_space);
     let best = rank_candidates(&own_space).0.into_iter().next()?;
-    let regions = own_space.labels(&own_space.member_regions(&best.candidate)).into_iter().map(String::from).collect();
-    Some((mean_write_ms(&own_space, &best.candidate), regions))
+    Some(mean_write_ms(&own_space, &best.candidate))
 }
 
 fn mean_write_ms(space: &SearchSpace<'_>, candidate: &Candidate) -> f64 {
     space.clients.iter().map(|&(region, share)| share * space.write_ms(candidate, region, &[])).sum()
 }
 
-/// The gain and the price of local reads, if the namespace's clients may have them and would wait noticeably less in total.
+/// The offer of local reads, if the namespace's clients may have them and would wait noticeably less in total.
 fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<String> {
     let system = &space.scenario.system;
     let workload = &space.workload;
@@ -183,9 +150,10 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
     }
     let wait_ms = to_ms(local_reads_wait(Duration::from_millis(lease_ms as u64)));
 
-    let [strong_ms, local_ms] = space.strong_and_local_read_ms(candidate);
+    let saving_ms = |region: usize| space.read_ms(candidate, region, &[]) - space.nearest_replica(&members, &[], region).0;
+    let mean_saving_ms: f64 = space.clients.iter().map(|&(region, share)| share * saving_ms(region)).sum();
     let before_ms = space.mean_ms(candidate, &[]);
-    let after_ms = before_ms - workload.reads * (strong_ms - local_ms) + (1.0 - workload.reads) * wait_ms;
+    let after_ms = before_ms - workload.reads * mean_saving_ms + (1.0 - workload.reads) * wait_ms;
     if !is_noticeable(Objective::Mean, after_ms, before_ms) {
         return None;
     }
@@ -195,10 +163,7 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
         false => format!("`{}`", space.namespace),
     };
     Some(format!(
-        "In {place}, `local_reads = \"{lease_ms} ms\"` would cut the mean network delay of a strong read from {} to about {}, which \
-         is the trip to the nearest member, and add {} to every write",
-        format_latency(strong_ms),
-        format_latency(local_ms),
-        format_latency(wait_ms)
+        "In {place}, `local_reads = \"{lease_ms} ms\"` would let each member answer strong reads itself. Every write would wait for that \
+         lease and a quarter more"
     ))
 }

@@ -1,4 +1,6 @@
-//! The verdict in sentences: the gain, warnings, the recommended system, its latencies and costs, the runner-up, and the crossovers.
+//! The verdict in sentences: warnings, the recommended system, its latencies and costs, and the crossovers.
+//!
+//! A sentence repeats only latencies that a table or a figure shows for the same system. Other systems belong in the ranking.
 
 mod alternatives;
 mod answers;
@@ -9,19 +11,19 @@ mod tradeoffs;
 
 use crate::model::candidate::Candidate;
 use crate::model::cluster_kind::is_deployed;
-use crate::model::objective::{convert_score, format_objective, objective_noun};
 use crate::model::search_space::SearchSpace;
 use crate::model::subjects::{SUBJECT, merge_sentences};
-use crate::model::text::{capitalise, contrast_values, format_approximate, format_latency, format_percent, join_list, to_ms};
+use crate::model::text::{capitalise, format_latency, format_percent, join_list, to_ms};
 use crate::model::volume_choice::VolumeChoice;
 use crate::output::search_result::SearchResult;
-use crate::search::candidate_result::{CandidateResult, MODEL_ERROR, choose_result};
+use crate::search::candidate_result::{CandidateResult, choose_result};
 use crate::search::choice::tolerance_of_majorities;
 use crate::search::comparison::Comparison;
 use crate::search::curve::{Axis, Crossover};
 use crate::search::result::{LatencySummary, Recommendation, RecommendedTimeouts};
-use concur::{Execution, Fanout, Member, Objective, Order, RoundTripSource};
+use concur::{Execution, Fanout, Member, Order, RoundTripSource};
 use concur_base::helpers::pluralise;
+use concur_charts::Unit;
 
 /// The most regions that a sentence lists as estimated.
 const ESTIMATES_LISTED_MAX: usize = 4;
@@ -32,6 +34,7 @@ impl<'s> Comparison<'s> {
         SearchResult {
             table: self.table(),
             headline: self.headline(),
+            ranking: self.ranking(),
             reason: self.reason(),
             warnings: self.warnings(),
             picks: self.picks(),
@@ -59,7 +62,7 @@ impl<'s> Comparison<'s> {
         }
     }
 
-    /// The verdict, one topic in each string. The gain over today's system comes first, and then the warnings.
+    /// The verdict, one topic in each string. Today's system comes first, and then the warnings.
     pub fn verdict(&self) -> Vec<String> {
         let mut verdict = Vec::from_iter(self.baseline_sentence());
         verdict.extend(self.warnings());
@@ -111,9 +114,8 @@ impl<'s> Comparison<'s> {
         });
         let system_notes = self.system().predict().notes.into_iter().map(|note| format!("Note: {}.", note.trim_end_matches('.')));
 
-        let topics: [(Option<&'static str>, Vec<String>); 17] = [
+        let topics: [(Option<&'static str>, Vec<String>); 14] = [
             (None, vec![self.latency_sentences(&recommendations[0])]),
-            (None, Vec::from_iter(Some(self.reason()).filter(|reason| !reason.is_empty()))),
             (Some("Settings"), setting_sentences(&self.space, self.best())),
             (Some("Order"), Vec::from_iter(order)),
             (None, namespaces.collect()),
@@ -123,8 +125,6 @@ impl<'s> Comparison<'s> {
             (Some("Cost"), vec![self.cost_sentence()]),
             (Some("Alternatives"), self.alternative_sentences().collect()),
             (Some("Timeouts"), vec![self.timeouts_sentence()]),
-            (Some("Score"), Vec::from_iter(self.score_sentence())),
-            (None, Vec::from_iter(self.runner_up_sentence())),
             (Some("etcd API"), Vec::from_iter(self.etcd_api_sentence())),
             (Some("Zones"), Vec::from_iter(self.zone_sentence())),
             (Some("Crossovers"), Vec::from_iter(self.crossover_sentence())),
@@ -172,23 +172,6 @@ impl<'s> Comparison<'s> {
     fn latency_sentences(&self, recommendation: &Recommendation) -> String {
         let mut text = capitalise(&latency_phrase(recommendation)) + ".";
         text.extend(slowest_region_phrase(recommendation).map(|phrase| format!(" {}.", capitalise(&phrase))));
-        if let objective @ (Objective::Median | Objective::P99 | Objective::WorstRegion | Objective::Throughput) = self.space.objective() {
-            let scope = if recommendation.writes.and(recommendation.reads).is_some() { " of reads and writes together" } else { "" };
-            text += &format!(
-                " The objective, the {}{scope}, is {}.",
-                objective_noun(objective),
-                format_objective(objective, recommendation.objective_value)
-            );
-        }
-        if self.space.objective() == Objective::Cost && !self.assignments.is_empty() {
-            let cost = format_objective(Objective::Cost, recommendation.objective_value);
-            text +=
-                &format!(" The objective, the monthly cost of `default` alone, is {cost}; namespaces that share nodes share their cost.");
-        }
-        if let Some((fault, _)) = self.best().worst_fault().filter(|(_, trials)| trials.iter().any(|trial| trial.mean_ms > 0.0)) {
-            let means = contrast_values([self.best().mean_under_fault_ms(), self.best().mean_ms()].map(format_latency), "still");
-            text += &format!(" When {}, the mean of the remaining clients is {means}.", fault.describe(&self.space.places));
-        }
         text
     }
 
@@ -200,7 +183,7 @@ impl<'s> Comparison<'s> {
         let best = *totally_ordered.get(choose_result(&self.space, &totally_ordered))?;
         let is_better = best.ranked.candidate != implicit_result.ranked.candidate && !implicit_result.is_as_good_as(best);
         (self.space.workload.api.is_none() && is_better).then(|| {
-            let best = self.alternative_phrase(best);
+            let best = system_phrase(&self.space, best);
             format!(
                 "Clients of the etcd API can also read and write `default`, with the metadata `concur-namespace`. If all clients use the \
                  etcd API with watches or locks (`api = \"etcd\"` under `[workload]`), the best choice is {best}."
@@ -217,10 +200,7 @@ impl<'s> Comparison<'s> {
             Execution::Everywhere => {
                 let slowest = self.system().predict().latencies.iter().map(|latency| latency.usual).max().unwrap_or_default();
                 let goal = if self.space.goals.write_latency.is_some_and(|goal| slowest > goal) { ", which misses the goal" } else { "" };
-                format!(
-                    " Its writes then wait for them too, for up to {}{goal}, until you run `concur namespace set default --observers ''`.",
-                    format_latency(to_ms(slowest))
-                )
+                format!(" Its writes then wait for them too{goal}, until you run `concur namespace set default --observers ''`.")
             }
         };
         let subject = if self.sized_keyspaces.is_empty() { "The cluster" } else { "Without its shards, the cluster" };
@@ -246,18 +226,6 @@ impl<'s> Comparison<'s> {
         )
     }
 
-    fn runner_up_sentence(&self) -> Option<String> {
-        let runner_up = self.runner_up()?;
-        let is_more_complex = runner_up.ranked.candidate.complexity() > self.best().ranked.candidate.complexity();
-        let is_tie = runner_up.is_as_good_as(self.best()) && self.best().is_as_good_as(runner_up);
-        let tie = if is_tie && is_more_complex { " It is about as fast, and more complex to operate." } else { "" };
-        Some(format!("The runner-up is {}.{tie}", self.alternative_phrase(runner_up)))
-    }
-
-    fn alternative_phrase(&self, result: &CandidateResult) -> String {
-        format!("{}: {}", system_phrase(&self.space, result), latency_phrase(&Recommendation::new(&self.space, result, "")))
-    }
-
     pub(crate) fn crossover_sentence(&self) -> Option<String> {
         let title = |index: usize| self.standings[index].ranked.candidate.strategy.0.traits.title;
         let is_varied = |index: &usize| self.curves.iter().flat_map(|curve| &curve.lines).any(|(varied_index, _)| varied_index == index);
@@ -268,24 +236,16 @@ impl<'s> Comparison<'s> {
         let advantage = |crossover: &Crossover| format!("the lower {} {}", crossover.measure.name(), self.condition_phrase(crossover));
         let sentence = |&other: &usize| {
             let advantages = join_list(self.crossovers.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
-            if !advantages.is_empty() {
-                return Some(format!("{} has {advantages}.", title(other)));
-            }
-            let is_ahead = self.standings[other].mean_ms() < self.best().mean_ms() * (1.0 - MODEL_ERROR);
-            is_ahead.then(|| format!("{} already has the lower mean while nothing fails.", title(other)))
+            (!advantages.is_empty()).then(|| format!("{} has {advantages}.", title(other)))
         };
         let mut sentences: Vec<String> = others.iter().filter_map(sentence).collect();
-        if sentences.is_empty() {
-            let others = join_list(others.into_iter().map(title), "or");
-            sentences.push(format!("No crossover with {others} was confirmed at other conflict rates, shares of reads or loads."));
-        }
         if !omitted.is_empty() {
             sentences.push(format!(
                 "Crossovers with {} were not searched: that would take too long.",
                 join_list(omitted.into_iter().map(title), "or")
             ));
         }
-        Some(sentences.join(" "))
+        (!sentences.is_empty()).then(|| sentences.join(" "))
     }
 
     fn condition_phrase(&self, crossover: &Crossover) -> String {
@@ -293,8 +253,8 @@ impl<'s> Comparison<'s> {
         match (crossover.axis, workload.rate) {
             (Axis::Conflicts, _) => format!("{side} a conflict rate of {}", format_percent(crossover.at)),
             (Axis::Reads, _) => format!("{side} {} reads", format_percent(crossover.at)),
-            (Axis::Load, None) => format!("{side} {} clients", format_approximate((crossover.at * workload.clients as f64).round())),
-            (Axis::Load, Some(rate)) => format!("{side} {} operations a second", format_approximate(crossover.at * rate)),
+            (Axis::Load, None) => format!("{side} {} clients", Unit::Count.text(crossover.at * workload.clients as f64)),
+            (Axis::Load, Some(rate)) => format!("{side} {} operations a second", Unit::Count.text(crossover.at * rate)),
         }
     }
 
@@ -376,39 +336,19 @@ fn slowest_region_phrase(recommendation: &Recommendation) -> Option<String> {
 fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<String> {
     let candidate = &result.ranked.candidate;
     let mut sentences = Vec::from_iter(crowded_regions_sentence(space, candidate));
-    let farthest_ms =
-        space.observers(candidate).into_iter().map(|region| space.nearest_replica(&candidate.replicas, &[], region).0).reduce(f64::max);
-    if let Some(farthest_ms) = farthest_ms.filter(|_| space.workload.reads > 0.0 && space.workload.read_level() != concur::Level::Strong) {
-        sentences.push(format!(
-            "Clients that connect to an observer save up to {} on each read for which they request the level `{}`.",
-            format_latency(farthest_ms),
-            space.workload.read_level().name()
-        ));
+    let level = space.workload.read_level();
+    if !space.observers(candidate).is_empty() && space.workload.reads > 0.0 && level != concur::Level::Strong {
+        sentences.push(format!("An observer answers the reads for which its clients request the level `{}`.", level.name()));
     }
     if space.execution == Execution::Everywhere {
-        let on_commit = SearchSpace { execution: Execution::OnCommit, ..space.clone() };
-        let added_ms =
-            |&(region, share): &(usize, f64)| share * (space.write_ms(candidate, region, &[]) - on_commit.write_ms(candidate, region, &[]));
-        sentences.push(format!(
-            "A write waits until every connected member has applied it (`everywhere`), which adds {} on average.",
-            format_latency(space.clients.iter().map(added_ms).sum())
-        ));
+        sentences.push("A write waits until every connected member has applied it (`everywhere`).".into());
     }
-    let objective = space.objective();
     let thrifty = "Proposals go to the nearest quorum first (`thrifty`)";
     sentences.extend(match space.volume {
         VolumeChoice::Default | VolumeChoice::Stated(Fanout::Broadcast) => None,
         VolumeChoice::Stated(Fanout::Thrifty) => Some("The volume is `thrifty`, as the file states.".into()),
-        VolumeChoice::Measured { broadcast_score: None } => {
-            Some(format!("{thrifty}: with `broadcast`, no candidate sustains the workload."))
-        }
-        VolumeChoice::Measured { broadcast_score: Some(broadcast_ms) } => Some(format!(
-            "{thrifty}, which {} the {}, weighted with that under failure, from {} to {}.",
-            if objective == Objective::Throughput { "raises" } else { "lowers" },
-            objective_noun(objective),
-            format_objective(objective, convert_score(objective, broadcast_ms)),
-            format_objective(objective, convert_score(objective, result.score()))
-        )),
+        VolumeChoice::Measured { is_needed: true } => Some(format!("{thrifty}: with `broadcast`, no candidate sustains the workload.")),
+        VolumeChoice::Measured { is_needed: false } => Some(format!("{thrifty}, because `broadcast` had a worse score.")),
     });
     let (tolerated, by_majorities) = (candidate.quorum_system().tolerated_failures(), tolerance_of_majorities(candidate));
     if tolerated < by_majorities {
@@ -438,11 +378,7 @@ fn namespace_settings(space: &SearchSpace<'_>, result: &CandidateResult, recomme
     }
     text.extend(setting_sentences(space, result).into_iter().map(|sentence| format!(" {sentence}")));
     if let Some(jurisdiction) = &recommendation.jurisdiction {
-        let cost = recommendation
-            .jurisdiction_cost_ms
-            .filter(|_| recommendation.critical_regions.is_empty())
-            .map(|cost_ms| format!(", which adds {} to its mean", format_latency(cost_ms.round())));
-        text += &format!(" Its data stays in the jurisdiction {jurisdiction}{}.", cost.unwrap_or_default());
+        text += &format!(" Its data stays in the jurisdiction {jurisdiction}.");
     }
     text
 }

@@ -5,7 +5,7 @@ use crate::model::placements::EITHER_REGION_ADVICE;
 use crate::model::placements::rank_candidates;
 use crate::model::search_space::{SearchSpace, needs_third_site};
 use crate::model::subjects::SUBJECT;
-use crate::model::text::{format_latency, format_latency_difference, to_ms};
+use crate::model::text::{format_latency, to_ms};
 use crate::output::verdict::table::stops_with_a_region;
 use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
@@ -74,14 +74,12 @@ impl Comparison<'_> {
 }
 
 /// The closed forms and the simulated load rank candidates by their consensus rounds, which local reads do not change.
-fn local_reads_warning(space: &SearchSpace<'_>, result: &CandidateResult) -> Option<String> {
+fn local_reads_warning(space: &SearchSpace<'_>) -> Option<String> {
     let namespace = space.scenario.system.namespaces.iter().find(|namespace| namespace.name == space.namespace)?;
-    let wait = concur_directory::local_reads_wait(namespace.local_reads?);
-    let [strong, local] = space.strong_and_local_read_ms(&result.ranked.candidate).map(format_latency);
+    namespace.local_reads?;
     Some(format!(
-        "The latencies of {SUBJECT} leave out its `local_reads`, which make each write {} slower, and at best cut the mean network delay \
-         of a strong read from {strong} to {local}. `concur config validate` predicts them at each member.",
-        format_latency(to_ms(wait))
+        "The latencies of {SUBJECT} leave out its `local_reads`, which make strong reads faster and each write slower. `concur config \
+         validate` predicts them at each member."
     ))
 }
 
@@ -142,9 +140,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
         let (idle_ms, goal_phrase) =
             (space.slowest_write_ms(candidate), format!("{SUBJECT} misses the write latency of {}", format_latency(goal_ms)));
         match recommendation.writes {
-            _ if idle_ms > goal_ms => {
-                warnings.push(format!("{goal_phrase}: with these members, its slowest region needs {}.", format_latency(idle_ms)))
-            }
+            _ if idle_ms > goal_ms => warnings.push(format!("{goal_phrase} in its slowest region, even while it is idle.")),
             Some(writes) if writes.p99_ms > goal_ms => {
                 warnings.push(format!("{goal_phrase} under this workload: its p99 is {}.", format_latency(writes.p99_ms)))
             }
@@ -169,7 +165,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     warnings.extend(space.unassigned_load_warnings());
     warnings.extend(headroom_warning(space, result));
     warnings.extend(spread_sentence(space, result));
-    warnings.extend(local_reads_warning(space, result));
+    warnings.extend(local_reads_warning(space));
     warnings.extend(provider_warning(space, result));
     warnings
 }
@@ -192,10 +188,7 @@ fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String
         [_] => "all its replicas are there. To survive the loss of a region, add two more under `[candidates]`.".into(),
         [a, b] => {
             let remedy = match best_third_region(space, result, [a, b]) {
-                Some((region, cost_ms)) => format!(
-                    "With a voter in a third region, {region}, it would survive the loss of any one, at {} on the mean.",
-                    format_latency_difference(cost_ms)
-                ),
+                Some(region) => format!("With a voter in a third region, {region}, it would survive the loss of any one."),
                 None if !space.jurisdiction.is_empty() || has_listed_regions(space.scenario, &space.namespace) => {
                     format!("To survive the loss of either within its rule, {EITHER_REGION_ADVICE}.")
                 }
@@ -226,8 +219,8 @@ fn domestic_advice(country: &str) -> String {
     )
 }
 
-/// The best third region of the same provider and jurisdiction, and by how many ms it changes the mean latency.
-fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_regions: [usize; 2]) -> Option<(String, f64)> {
+/// The best third region of the same provider and jurisdiction.
+fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_regions: [usize; 2]) -> Option<String> {
     let (names, candidate, links) = (&space.places.names, &result.ranked.candidate, &space.scenario.system.links);
     let [first, second] = [concur_regions::find(&names[used_regions[0]])?, concur_regions::find(&names[used_regions[1]])?];
     let is_allowed = |region: &&CloudRegion| {
@@ -257,13 +250,12 @@ fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_reg
         Some((is_estimate, best, third))
     };
     let options = concur_regions::all().iter().filter(is_allowed).filter_map(evaluate);
-    let (_, best, third) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
+    let (_, _, third) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
 
     // The region is named as the rest of the verdict would name it.
-    let name = match space.places.find(third.id) {
+    Some(match space.places.find(third.id) {
         Some(index) => names[index].clone(),
         None if names[used_regions[0]] == first.id => third.id.into(),
         None => familiar_name(third),
-    };
-    Some((name, best.now_ms - result.ranked.now_ms))
+    })
 }

@@ -105,13 +105,6 @@ impl CandidateResult {
         Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| is_included(sample)))
     }
 
-    /// The scored time under its worst fault, or the healthy one if no fault was simulated.
-    pub(crate) fn worst_scored_ms(&self) -> f64 {
-        let under_fault_ms = self.scored_fault().map(|(_, trials)| mean_of(trials, Trial::scored_ms));
-        let worst_ms = under_fault_ms.into_iter().chain(self.now[0].zone_loss_ms).reduce(f64::max);
-        worst_ms.unwrap_or_else(|| mean_of(&self.now, Trial::scored_ms))
-    }
-
     /// Whether it gains [noticeably](is_noticeable) over `other`, and by more than the variation between seeds.
     pub(crate) fn beats(&self, other: &Self, objective: Objective) -> bool {
         is_noticeable(objective, self.score(), other.score()) && !other.is_as_good_as(self)

@@ -212,6 +212,7 @@ impl<'s> Search<'s> {
         };
         comparison.place_keyspaces()?;
         comparison.without_observers = comparison.simulate_without_observers()?;
+        comparison.complete_rivals()?;
         let contenders = contenders_within_budget(&comparison.standings, comparison.contenders());
         comparison.runner.expect_runs(curve_runs * contenders.len());
         comparison.add_curves(&contenders, |_| crossovers)?;

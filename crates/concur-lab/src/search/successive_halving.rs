@@ -348,7 +348,7 @@ impl Runner<'_> {
 }
 
 /// Sorts by score, with the candidates that miss `p99_max` last.
-fn sort_results(space: &SearchSpace<'_>, results: &mut [CandidateResult]) {
+pub(crate) fn sort_results(space: &SearchSpace<'_>, results: &mut [CandidateResult]) {
     results.sort_by(|a, b| a.score().total_cmp(&b.score()));
     results.sort_by_cached_key(|result| result.misses_p99(space));
 }

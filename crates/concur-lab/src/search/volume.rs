@@ -25,8 +25,7 @@ impl Runner<'_> {
         if space.volume != VolumeChoice::Default || space.execution == Execution::Everywhere {
             return broadcast;
         }
-        let broadcast_score = broadcast.as_ref().ok().map(|results| results[0].score());
-        let thrifty_space = SearchSpace { volume: VolumeChoice::Measured { broadcast_score }, ..space.clone() };
+        let thrifty_space = SearchSpace { volume: VolumeChoice::Measured { is_needed: broadcast.is_err() }, ..space.clone() };
         let is_promising = match &broadcast {
             Ok(results) => self.probe_promises_gain(&thrifty_space, results)?,
             Err(error) => matches!(error, SearchError::Invalid(_) | SearchError::Overload(_)),

@@ -56,7 +56,7 @@ class Page:
 
 
 class Figure:
-    """A chart that draws itself in a cell. It answers `question_` with the sentence `answer_`.
+    """A chart that draws itself in a cell. Its heading is `question_`, and `answer_` reads values of its first series off `data_`.
 
     A `title` replaces the question and the answer above the chart, and an empty one removes them. A `size` is a width, or a width and a
     height, in pixels; an inch has 96. The chart is laid out for that size, and keeps its proportions within it.

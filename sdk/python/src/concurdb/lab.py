@@ -43,7 +43,7 @@ class Search(Params):
         strategies: The protocols to try; by default all.
         regions: The regions that may hold replicas; by default the scenario's, and the other regions of their provider.
         max_observers: The most observers of a namespace.
-        baseline: Today's system. The verdict begins with the gain over it. Its volume and execution, if stated, apply to all candidates.
+        baseline: Today's system. It gets a row in `ranking_`. Its volume and execution, if stated, apply to all candidates.
         scoring: The objective; by default the mean latency.
         p99_max: The highest acceptable p99 latency, such as "150ms".
         crossovers: Whether to compute the curves and their crossovers, which take most of the time.
@@ -117,7 +117,7 @@ class Search(Params):
 
     @property
     def suggestions_(self) -> list[str]:
-        """What a namespace per region and `local_reads` would gain and cost, where they would pay. The search chooses neither."""
+        """A namespace per region and `local_reads`, where they would pay. The search chooses neither."""
         return list(self._fitted("suggestions"))
 
     @property
@@ -154,8 +154,22 @@ class Search(Params):
         return "\n".join(self._fitted("headline"))
 
     @property
+    def ranking_(self) -> DataFrame:
+        """Why `best_system_` is recommended: it and its rivals, with the figures behind their `score` and the `outcome` of the rule in `reason_`.
+
+        The figures are in ms or in dollars a month. For throughput, they are the ms that 100,000 operations take.
+        """
+        system_columns = ["strategy", "regions", "leader", "observers", "quorums"]
+        figure_columns = ["healthy", "after_failure", "failure", "score", "outcome"]
+        rows = [
+            [row, ranked["name"], *(ranked["system"][name] for name in system_columns), *(ranked[name] for name in figure_columns)]
+            for row, ranked in enumerate(self._fitted("ranking"), start=1)
+        ]
+        return to_frame({"columns": ["row", "system", *system_columns, *figure_columns], "rows": rows})
+
+    @property
     def reason_(self) -> str:
-        """Why `best_system_` is recommended."""
+        """The rule behind `ranking_`."""
         return str(self._fitted("reason"))
 
     @property
@@ -183,7 +197,7 @@ class Search(Params):
 
     @property
     def verdict_(self) -> str:
-        """The recommendation and its reasons, in sentences."""
+        """The recommendation in sentences."""
         return "\n".join(self._fitted("verdict"))
 
     @property

@@ -34,6 +34,7 @@ pub(super) fn search(params: Params) -> ApiResult {
         "table": result.table,
         "verdict": result.verdict,
         "headline": result.headline,
+        "ranking": result.ranking,
         "reason": result.reason,
         "warnings": result.warnings,
         "keyspaces": result.keyspaces,

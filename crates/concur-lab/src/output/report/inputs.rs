@@ -71,9 +71,10 @@ impl Comparison<'_> {
     fn describe_settings(&self) -> String {
         let concur::System { timeouts, limits, .. } = self.system();
         format!(
-            "a heartbeat of {}, an election timeout of {}, `batches_in_flight_max = {}`, `pending_commands_max = {}`",
+            "a heartbeat of {}, an election timeout of {}, a request timeout of {}, `batches_in_flight_max = {}`, `pending_commands_max = {}`",
             format_latency(to_ms(timeouts.heartbeat)),
             format_latency(to_ms(timeouts.election)),
+            format_latency(to_ms(timeouts.request)),
             limits.batches_in_flight_max,
             limits.pending_commands_max
         )

@@ -13,7 +13,7 @@ use concur_charts::SystemTable;
 /// Formats one property of a system, or returns `None` if the system lacks it.
 type Property = fn(&Pick) -> Option<String>;
 
-const PROPERTIES: [(&str, Property); 9] = [
+const PROPERTIES: [(&str, Property); 8] = [
     ("voters", |pick| Some(list_regions(&pick.system.regions))),
     ("leader", |pick| pick.system.leader.clone()),
     ("observers", |pick| (!pick.system.observers.is_empty()).then(|| list_regions(&pick.system.observers))),
@@ -21,7 +21,6 @@ const PROPERTIES: [(&str, Property); 9] = [
     ("tolerates", |pick| Some(pluralise(pick.tolerated_failures, "failure"))),
     ("mean", |pick| Some(format_latency(pick.mean_ms))),
     ("p99", |pick| Some(format_latency(pick.p99_ms))),
-    ("after failure", |pick| pick.after_ms.map(format_latency)),
     ("monthly cost", |pick| Some(format_dollars(pick.monthly_cost))),
 ];
 

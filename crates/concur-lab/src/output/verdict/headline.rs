@@ -7,7 +7,7 @@ use crate::search::layout::SizedKeyspace;
 use crate::search::result::{LatencySummary, Recommendation};
 
 impl Comparison<'_> {
-    /// The recommendation for the default namespace, after the gain over today's system if the scenario names one. Each further string
+    /// The recommendation for the default namespace, and today's system if the scenario names one. Each further string
     /// gives the system and the median latencies of a namespace that the scenario declares.
     pub fn headline(&self) -> Vec<String> {
         let recommendations = self.recommendations();

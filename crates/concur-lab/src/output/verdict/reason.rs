@@ -1,122 +1,151 @@
-//! The reason for the recommendation: what its departures gain, and why the fastest system is not chosen.
+//! The reason for the recommendation: a table of it and its rivals, and the rule by which they were ranked.
 
-use crate::model::objective::{convert_score, format_objective, objective_noun, objective_value};
-use crate::model::text::{format_latency, format_percent, join_list};
-use crate::search::candidate_result::{CandidateResult, MODEL_ERROR};
-use crate::search::choice::{
-    DepartureKind, NOTICEABLE_MS, PLAIN_VOTERS, is_latency, is_noticeable, sacrifices_tolerance, tolerance_of_majorities,
-};
+use super::table::{EMPTY_CELL, list_regions, quorums_line};
+use crate::model::client_places::is_client_only;
+use crate::model::objective::objective_noun;
+use crate::model::search_space::DEFAULT_NAMESPACE;
+use crate::model::text::{format_dollars, format_latency, format_percent};
+use crate::output::search_result::RankedSystem;
+use crate::search::candidate_result::{CandidateResult, MODEL_ERROR, mean_of};
+use crate::search::choice::{NOTICEABLE_MS, is_latency, is_noticeable};
 use crate::search::comparison::Comparison;
-use crate::search::departures::Contrast;
+use crate::search::namespaces::etcd_namespace;
+use crate::search::result::Recommendation;
+use crate::search::rivals::Objection;
 use concur::Objective;
 use concur_base::helpers::pluralise;
+use concur_charts::TextTable;
 
 impl Comparison<'_> {
-    /// Why the lab recommends this system for the default namespace, in a few sentences. Empty for given systems.
+    /// The rule behind the [`ranking`](Self::ranking). Empty for given systems.
     pub fn reason(&self) -> String {
         if !self.given_systems.is_empty() {
             return String::new();
         }
-        let declined = self.declined_sentence();
-        let is_plain = DepartureKind::all_of(&self.best().ranked.candidate, PLAIN_VOTERS).is_empty();
-        let plain_sentence = || (is_plain && declined.is_some()).then(|| "Nothing more complex pays for itself.".to_owned());
-        let adopted = self.adopted_sentences().or_else(plain_sentence);
-        let sentences: Vec<String> = [adopted, self.observers_sentence(), declined].into_iter().flatten().collect();
-        if sentences.is_empty() {
-            let quality = if self.space.objective() == Objective::Cost { "cheaper" } else { "faster" };
-            format!("No other candidate is noticeably {quality}.")
-        } else {
-            sentences.join(" ")
-        }
-    }
 
-    /// The objective's value without each departure. Departures that have the same counterpart share a sentence.
-    fn adopted_sentences(&self) -> Option<String> {
-        let contrasts = self.adopted_contrasts();
-        let counterpart = |contrast: &Contrast<'_>| contrast.without.map(std::ptr::from_ref);
-        let sentence = |group: &[Contrast<'_>]| {
-            let departures = join_list(group.iter().map(Contrast::description), "and");
-            match group[0].without {
-                Some(without) => format!("With {departures}, {}.", self.improvement_phrase(self.best(), without, group)),
-                None => format!("Without {departures}, no system as simple meets the constraints."),
-            }
-        };
-        let sentences: Vec<String> = contrasts.chunk_by(|a, b| counterpart(a) == counterpart(b)).map(sentence).collect();
-        (!sentences.is_empty()).then(|| sentences.join(" "))
-    }
-
-    /// A phrase such as "the mean latency is 64 ms instead of 88 ms". It gives the values under failure if the gain lies there.
-    fn improvement_phrase(&self, with: &CandidateResult, without: &CandidateResult, group: &[Contrast<'_>]) -> String {
         let objective = self.space.objective();
-        let healthy = [with, without].map(|result| objective_value(objective, &result.now));
-        let gains_while_healthy = is_noticeable(objective, convert_score(objective, healthy[0]), convert_score(objective, healthy[1]));
-        let (values, condition) = match gains_while_healthy {
-            true => (healthy, ""),
-            false => ([with, without].map(|result| convert_score(objective, result.worst_scored_ms())), " under failure"),
+        let scope = if self.assignments.is_empty() { String::new() } else { format!(" of `{DEFAULT_NAMESPACE}`") };
+        let weights = "three quarters while healthy, and one quarter after the worst failure, for the same clients";
+        let score = match objective {
+            Objective::Cost => format!("the monthly cost{scope}"),
+            Objective::Throughput => format!("the time for 100,000 operations{scope} at the peak throughput: {weights}"),
+            _ => format!("the {}{scope}: {weights}", objective_noun(objective)),
         };
 
-        let is_protocol = group.iter().any(|contrast| contrast.kind == DepartureKind::Protocol);
-        let owner = if is_protocol { format!("{}'s ", without.ranked.candidate.strategy.0.traits.title) } else { String::new() };
-        let [own, other] = values.map(|value| format_objective(objective, value));
-        format!("the {}{condition} is {own} instead of {owner}{other}", objective_noun(objective))
+        let mut gain = format_percent(MODEL_ERROR);
+        if is_latency(objective) {
+            gain += &format!(" and {}", format_latency(NOTICEABLE_MS));
+        }
+        let today = if self.baseline.is_some() { " So must any change to today's system." } else { "" };
+        format!(
+            "The score is {score}. Another protocol than Raft, more than three voters, or other quorums must each lower it by {gain}.{today}"
+        )
     }
 
-    /// The gain of the observers, if only they distinguish the recommendation from the simplest system.
-    fn observers_sentence(&self) -> Option<String> {
-        let (_, bare) = self.without_observers.as_ref().filter(|(_, bare)| bare.ranked.candidate == self.best().ranked.candidate)?;
-        let regions = self.space.places.join_names(&self.space.observers(&bare.ranked.candidate), "and");
-        Some(format!("Observers bring reads nearer to the clients, in {regions}."))
+    /// The recommendation for the default namespace and its rivals, with the figures by which they were ranked.
+    pub fn ranking(&self) -> Vec<RankedSystem> {
+        let results = self.ranked_results();
+        results.iter().map(|result| self.ranked_system(result, &results)).collect()
     }
 
-    fn declined_sentence(&self) -> Option<String> {
-        let fastest = Some(self.clearly_fastest()).filter(|fastest| !std::ptr::eq(*fastest, self.best()))?;
-        let (objective, candidate) = (self.space.objective(), &fastest.ranked.candidate);
-        if objective == Objective::Cost {
-            return Some("The fastest system is not recommended, because the objective is cost.".into());
-        }
-        let critical_regions = self.space.places.join_names(&self.space.critical_places(candidate), "or");
-        if !critical_regions.is_empty() && self.space.critical_places(&self.best().ranked.candidate).is_empty() {
-            return Some(format!("The fastest system is not chosen, because losing {critical_regions} stops it."));
-        }
-        if sacrifices_tolerance(&self.space, candidate) {
-            let tolerated = candidate.quorum_system().tolerated_failures();
-            // The recommendation tolerates no more, so the objection is to the voters that buy nothing.
-            if tolerated >= self.best().ranked.candidate.quorum_system().tolerated_failures() {
-                let (voters, needed) = (candidate.replicas.len(), 2 * tolerated + 1);
-                return Some(format!(
-                    "The fastest system is not chosen, because its {voters} voters tolerate no more failures than {needed} would."
-                ));
+    /// The [`ranking`](Self::ranking) as text. Outcomes refer to its rows by their numbers.
+    pub fn ranking_table(&self) -> TextTable {
+        let columns = ["row", "system", "voters and observers", "healthy", "after failure", "score", "outcome"].map(String::from).to_vec();
+        let format = if self.space.objective() == Objective::Cost { format_dollars } else { format_latency };
+
+        let mut rows = Vec::new();
+        for (index, (ranked, result)) in self.ranking().into_iter().zip(self.ranked_results()).enumerate() {
+            let RankedSystem { name, system, healthy, after_failure, failure, score, outcome } = ranked;
+            let name = Vec::from_iter(std::iter::once(name).chain(quorums_line(&result.ranked.candidate))).join("\n");
+            let mut members = list_regions(&system.regions, system.leader.as_ref(), |_| false);
+            if !system.observers.is_empty() {
+                members += &format!("\nobservers: {}", list_regions(&system.observers, None, |_| false));
             }
-            return Some(format!(
-                "The fastest system is not chosen, because its quorums let {} voters tolerate only {}; majorities would tolerate {}.",
-                candidate.replicas.len(),
-                pluralise(tolerated, "failure"),
-                tolerance_of_majorities(candidate)
-            ));
+            let after = after_failure.zip(failure).map_or(EMPTY_CELL.into(), |(value, failure)| format!("{}\n{failure}", format(value)));
+            rows.push(vec![
+                (index + 1).to_string(),
+                name,
+                members,
+                format(healthy),
+                after,
+                score.map_or(EMPTY_CELL.into(), format),
+                outcome,
+            ]);
         }
-
-        // A departure explains more only if the fastest system as a whole would be worth it.
-        let declined = self.declined_contrasts().into_iter().next().filter(|_| fastest.beats(self.best(), objective));
-        let (without, source) = match &declined {
-            Some(contrast) => (contrast.without?, format!(" by using {}", contrast.description())),
-            None => (self.best(), String::new()),
-        };
-        let percent = (self.score_gain(fastest, without) * 100.0).floor();
-        if percent < 1.0 {
-            return Some(format!("The fastest system gains nothing{source} once failures count."));
-        }
-
-        let gain = format_percent(percent / 100.0);
-        let gain_ms = without.score() - fastest.score();
-        Some(if percent < MODEL_ERROR * 100.0 {
-            let counted = if fastest.after.is_empty() { "" } else { " once failures count" };
-            format!("The fastest system gains only {gain}{source}{counted}; a change must gain {}.", format_percent(MODEL_ERROR))
-        } else if is_latency(objective) && gain_ms <= NOTICEABLE_MS {
-            format!("The fastest system gains only {}{source}, which users would not notice.", format_latency(gain_ms))
-        } else if fastest.beats(without, objective) {
-            format!("The fastest system gains {gain}, but only with changes that do not each pay for themselves.")
-        } else {
-            format!("The fastest system gains {gain}{source}, which is within the variation between seeds.")
-        })
+        TextTable::new(columns, rows, "")
     }
+
+    fn ranked_system(&self, result: &CandidateResult, rows: &[&CandidateResult]) -> RankedSystem {
+        let space = self.space_of(result);
+        let is_recommended = std::ptr::eq(result, self.best());
+        let objection = (!is_recommended).then(|| self.objection(result));
+
+        // Only the losses that a system survives were simulated, so its score would flatter one that stops.
+        let stops = matches!(objection, Some(Objection::CriticalPlaces(_))) || (!is_recommended && result.ranked.after_ms.is_infinite());
+        let failure = self.worst_failure(result).filter(|_| !stops && space.objective() != Objective::Cost);
+        let [healthy, after_failure] = result.score_parts();
+
+        let mut name = self.label(result);
+        if self.within_named_regions.iter().any(|(_, other)| std::ptr::eq(other, result)) {
+            let has_cities = space.scenario.region_names().any(|name| is_client_only(space.scenario, name));
+            name += if has_cities { ", in the nearest regions" } else { ", in the named regions" };
+        }
+        let etcd_namespace = if is_recommended { self.etcd_namespace() } else { etcd_namespace(space.scenario).into() };
+        RankedSystem {
+            name,
+            system: Recommendation::new(space, result, &etcd_namespace),
+            healthy,
+            after_failure: failure.as_ref().map(|_| after_failure),
+            failure,
+            score: (!stops).then(|| result.score()),
+            outcome: objection.map_or("recommended".into(), |objection| self.describe_objection(result, objection, rows)),
+        }
+    }
+
+    /// The failure in a result's score, unless none was simulated.
+    fn worst_failure(&self, result: &CandidateResult) -> Option<String> {
+        let zone_loss_ms = result.now[0].zone_loss_ms;
+        match result.scored_fault() {
+            Some((fault, trials)) if zone_loss_ms.is_none_or(|zone_ms| zone_ms <= mean_of(trials, |trial| trial.scored_ms())) => {
+                Some(fault.describe(&self.space_of(result).places))
+            }
+            _ => zone_loss_ms.map(|_| "a zone is lost".into()),
+        }
+    }
+
+    fn describe_objection(&self, rival: &CandidateResult, objection: Objection<'_>, rows: &[&CandidateResult]) -> String {
+        let (space, candidate) = (self.space_of(rival), &rival.ranked.candidate);
+        match objection {
+            Objection::Constraint(predicate) => predicate,
+            Objection::CriticalPlaces(places) => format!("stops without {}", space.places.join_names(&places, "or")),
+            Objection::OtherRegions => "outside the file's regions".into(),
+            Objection::Tolerance => {
+                let failures = pluralise(candidate.quorum_system().tolerated_failures(), "failure");
+                format!("{} voters tolerate only {failures}", candidate.replicas.len())
+            }
+            Objection::Score => match whole_gain(self.best(), rival) {
+                Some(gain) => format!("row 1 gains {}", format_percent(gain)),
+                None => "no gain over row 1".into(),
+            },
+            Objection::SmallGain(other) => {
+                let row = rows.iter().position(|known| std::ptr::eq(*known, other)).unwrap_or_default() + 1;
+                let objective = space.objective();
+                match whole_gain(rival, other) {
+                    None => format!("no gain over row {row}"),
+                    Some(gain) if gain < MODEL_ERROR => format!("gains only {} over row {row}", format_percent(gain)),
+                    Some(_) if !is_noticeable(objective, rival.score(), other.score()) => {
+                        format!("gains under {} over row {row}", format_latency(NOTICEABLE_MS))
+                    }
+                    Some(_) if !rival.beats(other, objective) => format!("its gain over row {row} varies too much between seeds"),
+                    Some(_) => "found only after the choice".into(),
+                }
+            }
+        }
+    }
+}
+
+/// The share by which one score is below another, unless it is under a percent. It is rounded down, so that it passes no threshold.
+fn whole_gain(result: &CandidateResult, other: &CandidateResult) -> Option<f64> {
+    let percent = (100.0 * (1.0 - result.score() / other.score())).floor();
+    (percent >= 1.0).then_some(percent / 100.0)
 }

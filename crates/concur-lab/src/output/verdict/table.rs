@@ -2,8 +2,9 @@
 
 use super::answers::uses_estimates;
 use super::{crowded_regions_sentence, tolerance_phrase};
+use crate::model::candidate::Candidate;
 use crate::model::cluster_kind::primary_name;
-use crate::model::objective::{format_objective, objective_noun, objective_value};
+use crate::model::objective::{format_objective, objective_value};
 use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::model::subjects::SUBJECT;
 use crate::model::survival::TIE_BREAK_ELECTIONS;
@@ -19,7 +20,7 @@ use concur::{Execution, Fanout, Objective, Order, Quorums, Route};
 use concur_base::helpers::pluralise;
 
 /// A cell without a value.
-const EMPTY_CELL: &str = "-";
+pub(super) const EMPTY_CELL: &str = "-";
 const LATENCY_COLUMNS: std::ops::Range<usize> = 4..6;
 
 impl Comparison<'_> {
@@ -86,13 +87,14 @@ impl Comparison<'_> {
     /// The row of a namespace, or of the keyspace with this `route` that takes its load.
     fn table_row(&self, space: &SearchSpace<'_>, result: &CandidateResult, route: Option<&Route>) -> Vec<String> {
         let recommendation = Recommendation::new(space, result, "");
-        let mut members = self.list_regions(&recommendation.regions, recommendation.leader.as_ref());
+        let is_added = |name: &str| self.space.places.find(name).is_some_and(|region| self.is_unnamed(region));
+        let mut members = list_regions(&recommendation.regions, recommendation.leader.as_ref(), is_added);
         if stops_with_a_region(space, result) {
             members += " ‡";
         }
         let observers = self.deployed_observers(&recommendation);
         if route.is_none() && !observers.is_empty() {
-            members += &format!("\nobservers: {}", self.list_regions(&observers, None));
+            members += &format!("\nobservers: {}", list_regions(&observers, None, is_added));
         }
 
         let latency = |summary: Option<LatencySummary>| match summary {
@@ -112,21 +114,6 @@ impl Comparison<'_> {
         };
         let (writes, reads) = (latency(recommendation.writes), latency(recommendation.reads));
         vec![space.namespace.clone(), rule_cell(space, route), protocol_cell(space, result), members, writes, reads, pause]
-    }
-
-    /// Lists regions as in "virginia (leader), ohio* ×2".
-    fn list_regions(&self, regions: &[String], leader: Option<&String>) -> String {
-        let mut groups = Vec::from_iter(regions.chunk_by(PartialEq::eq));
-        groups.sort_by_key(|group| group.first() != leader);
-
-        let describe = |group: &&[String]| {
-            let is_added = self.space.places.find(&group[0]).is_some_and(|region| self.is_unnamed(region));
-            let mark = if is_added { "*" } else { "" };
-            let count = if group.len() > 1 { format!(" ×{}", group.len()) } else { String::new() };
-            let role = if group.first() == leader && groups.len() > 1 { " (leader)" } else { "" };
-            format!("{}{mark}{count}{role}", group[0])
-        };
-        Vec::from_iter(groups.iter().map(describe)).join(", ")
     }
 
     fn table_notes(&self) -> Vec<String> {
@@ -167,9 +154,9 @@ impl Comparison<'_> {
             notes.push(format!("The rule for {} is a suggestion, and not legal advice.", join_list(laws, "and")));
         }
 
-        if let objective @ (Objective::WorstRegion | Objective::Throughput) = self.space.objective() {
-            let value = format_objective(objective, objective_value(objective, &self.best().now));
-            notes.push(format!("The objective, the {} of `{DEFAULT_NAMESPACE}`, is {value}.", objective_noun(objective)));
+        if self.space.objective() == Objective::Throughput {
+            let value = format_objective(Objective::Throughput, objective_value(Objective::Throughput, &self.best().now));
+            notes.push(format!("The peak throughput of `{DEFAULT_NAMESPACE}` is {value}."));
         }
         notes.extend(self.baseline_sentence());
         notes
@@ -206,6 +193,20 @@ pub(crate) fn stops_with_a_region(space: &SearchSpace<'_>, result: &CandidateRes
     !space.survives_either_region && space.depends_on_a_region(&result.ranked.candidate)
 }
 
+/// Lists regions as in "virginia (leader), ohio* ×2".
+pub(super) fn list_regions(regions: &[String], leader: Option<&String>, is_marked: impl Fn(&str) -> bool) -> String {
+    let mut groups = Vec::from_iter(regions.chunk_by(PartialEq::eq));
+    groups.sort_by_key(|group| group.first() != leader);
+
+    let describe = |group: &&[String]| {
+        let mark = if is_marked(&group[0]) { "*" } else { "" };
+        let count = if group.len() > 1 { format!(" ×{}", group.len()) } else { String::new() };
+        let role = if group.first() == leader && groups.len() > 1 { " (leader)" } else { "" };
+        format!("{}{mark}{count}{role}", group[0])
+    };
+    Vec::from_iter(groups.iter().map(describe)).join(", ")
+}
+
 /// A cell such as "EEA (GDPR)": the rule of a keyspace's `route`, or else that of the namespace.
 fn rule_cell(space: &SearchSpace<'_>, route: Option<&Route>) -> String {
     let scenario = space.scenario;
@@ -231,17 +232,21 @@ fn rule_cell(space: &SearchSpace<'_>, route: Option<&Route>) -> String {
 /// The protocol, and below it each setting that is not the default.
 fn protocol_cell(space: &SearchSpace<'_>, result: &CandidateResult) -> String {
     let candidate = &result.ranked.candidate;
-    let quorums = match candidate.quorum_rule() {
-        Quorums::Majority => None,
-        Quorums::Counts { prepare, accept, .. } => Some(format!("{accept} to write, {prepare} to elect")),
-        Quorums::ByRegion => Some("quorums by region".into()),
-    };
     let lines = [
         Some(candidate.strategy.0.traits.title.into()),
-        quorums,
+        quorums_line(candidate),
         (candidate.order == Order::PerKey).then(|| "per-key order†".into()),
         (space.volume.fanout() == Fanout::Thrifty).then(|| "thrifty fan-out".into()),
         (space.execution == Execution::Everywhere).then(|| "executes everywhere".into()),
     ];
     Vec::from_iter(lines.into_iter().flatten()).join("\n")
+}
+
+/// A candidate's quorums, unless they are its protocol's own.
+pub(super) fn quorums_line(candidate: &Candidate) -> Option<String> {
+    match candidate.quorum_rule() {
+        Quorums::Majority => None,
+        Quorums::Counts { prepare, accept, .. } => Some(format!("{accept} to write, {prepare} to elect")),
+        Quorums::ByRegion => Some("quorums by region".into()),
+    }
 }
