@@ -11,7 +11,14 @@ fn pick(result: &SearchResult, label: PickLabel) -> &Pick {
     picks[0]
 }
 
-/// Checks that the picks deserve their labels, that every adopted departure pays, and that no sentence contrasts equal figures.
+/// What the ranking says of a pick.
+#[track_caller]
+pub(crate) fn outcome(result: &SearchResult, label: PickLabel) -> &str {
+    let system = &pick(result, label).system;
+    &result.ranking.iter().find(|ranked| ranked.system == *system).unwrap().outcome
+}
+
+/// Checks that the picks deserve their labels, and that every adopted departure pays against a system of the ranking.
 #[track_caller]
 fn assert_consistent(result: &SearchResult) {
     assert_eq!(pick(result, PickLabel::Recommended).system, result.recommendations[0]);
@@ -22,10 +29,8 @@ fn assert_consistent(result: &SearchResult) {
     }
     for departure in result.departures.iter().filter(|departure| departure.is_adopted) {
         assert!(departure.gain.is_none_or(|gain| gain > 0.1), "{departure:#?}");
-        assert!(result.reason.contains(&departure.description), "{}", result.reason);
-    }
-    for (before, after) in result.verdict.iter().filter_map(|sentence| sentence.split_once(" ms instead of ")) {
-        assert_ne!(before.rsplit(' ').next(), after.split(' ').next(), "{:#?}", result.verdict);
+        let is_ranked = |without| result.ranking.iter().any(|ranked| ranked.system == *without);
+        assert!(departure.without.as_ref().is_none_or(is_ranked), "{:#?}", result.ranking);
     }
 }
 
@@ -37,7 +42,7 @@ fn fourth_voter_is_not_recommended_for_being_close_to_the_fastest() {
     );
     assert_consistent(&result);
     let recommended = &result.recommendations[0];
-    assert_eq!((recommended.regions.len(), recommended.quorums), (3, None), "{}", result.reason);
+    assert_eq!((recommended.regions.len(), recommended.quorums), (3, None), "{:#?}", result.ranking);
 }
 
 #[test]
@@ -53,7 +58,7 @@ fn leaderless_protocol_is_recommended_with_its_gain_over_raft() {
     let departure = &result.departures[0];
     let without = departure.without.as_ref().unwrap();
     assert_eq!((departure.kind, without.strategy), (DepartureKind::Protocol, "raft"));
-    assert!(result.reason.contains(&format!("instead of Raft's {:.0} ms", without.objective_value)), "{}", result.reason);
+    assert!(outcome(&result, PickLabel::Simplest).starts_with("row 1 gains"), "{:#?}", result.ranking);
 }
 
 #[test]
@@ -72,11 +77,7 @@ fn five_voters_that_tolerate_one_failure_are_only_the_fastest() {
     assert_consistent(&result);
     assert_eq!(pick(&result, PickLabel::Recommended).tolerated_failures, 2);
     assert_eq!(pick(&result, PickLabel::Fastest).tolerated_failures, 1);
-    assert!(
-        result.reason.ends_with("is not chosen, because its quorums let 5 voters tolerate only 1 failure; majorities would tolerate 2."),
-        "{}",
-        result.reason
-    );
+    assert_eq!(outcome(&result, PickLabel::Fastest), "5 voters tolerate only 1 failure");
 }
 
 #[test]

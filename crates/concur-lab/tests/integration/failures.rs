@@ -50,6 +50,22 @@ fn worst_of_several_failures_counts() {
 }
 
 #[test]
+fn same_clients_count_before_and_after_a_loss() {
+    let text = "clients = { virginia = 1, sydney = 1 }\nworkload = { clients = 2 }\n\
+                candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ohio', 'montreal'] }";
+    let scenario = Scenario::from_toml(text).unwrap();
+    let comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
+    let best = comparison.best();
+
+    assert_eq!(best.after.len(), 3, "the loss of a region without members is no failure");
+    for (fault, trials) in &best.after {
+        assert!(matches!(fault, Fault::Lost(lost) if best.ranked.candidate.replicas.contains(&lost[0])), "{fault:?}");
+        assert!(trials[0].by_region_ms.iter().all(|ms| ms.is_finite()), "{fault:?}: {:?}", trials[0].by_region_ms);
+    }
+    assert!(best.mean_under_fault_ms() > best.mean_ms());
+}
+
+#[test]
 fn promised_double_losses_are_scored() {
     let clients = "clients = { virginia = 1, ohio = 1, montreal = 1, ireland = 1, tokyo = 1 }";
     let scenario =

@@ -1,9 +1,9 @@
 //! Figures have enough samples, say what they show, and agree with the verdict.
 
-use crate::verdicts::{assert_verdict_contains, search};
+use crate::verdicts::search;
 use concur::Scenario;
-use concur_charts::{Palette, Picture, Unit};
-use concur_lab::{Axis, Comparison, Evaluation, FIGURES, Search};
+use concur_charts::{Palette, Picture};
+use concur_lab::{Comparison, Evaluation, FIGURES, Search};
 
 const DISTANT_CLIENTS: &str = r#"
     clients = { virginia = 5, frankfurt = 3, mumbai = 1 }
@@ -31,17 +31,13 @@ fn rare_operations_are_measured_in_every_region() {
 }
 
 #[test]
-fn read_levels_repeat_the_verdict_and_name_a_missing_observer() {
+fn read_levels_repeat_the_verdict() {
     let scenario = Scenario::from_toml(&format!("{DISTANT_CLIENTS}strategies = \"raft\"\n[workload]\nreads = 0.8")).unwrap();
     let comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
-    let answer = figure(&comparison, "levels").answer();
-    assert!(answer.split_once("observer").is_some_and(|(_, rest)| rest.contains("mumbai")), "{answer}");
-
     let result = comparison.result();
     for (shown, region) in comparison.read_levels().unwrap().regions.iter().zip(&result.recommendations[0].by_region) {
         assert_eq!(shown.strong_ms, region.reads.unwrap().median_ms);
     }
-    assert_verdict_contains(&result, &format!("`score` of {}", Unit::Milliseconds.text(result.rows[0].score)));
 }
 
 /// The classes of the colours of a drawing's lines and bars, in the order of its legend.
@@ -129,16 +125,6 @@ fn report_begins_with_the_verdicts_table_and_the_map() {
     let targets = Vec::from_iter(html.split("href=\"#chapter").skip(1).map(|rest| rest.split_once('"').unwrap().0));
     assert!(targets.len() >= 5 && targets.iter().all(|target| html.contains(&format!("id=\"chapter{target}\""))), "{targets:?}");
     assert_eq!(html.matches(&format!("{} runs in", comparison.label(comparison.best()))).count(), 1, "a placement is stated once");
-}
-
-#[test]
-fn load_curve_states_its_spread_over_seeds() {
-    let text = "clients = { ohio = 1 }\nworkload = { clients = 2 }\nbaseline = { strategy = 'raft', regions = ['ohio'] }";
-    let scenario = Scenario::from_toml(text).unwrap();
-    let systems = vec![("one".into(), Evaluation::new(&scenario).unwrap())];
-    let comparison = Evaluation::compare(systems, 1, 1, &[Axis::Load], |_| {}).unwrap();
-    let footnotes = figure(&comparison, "knee").footnotes();
-    assert!(footnotes[0].starts_with("Near saturation, 3 seeds give one ") && footnotes[0].contains("/s"), "{footnotes:?}");
 }
 
 /// The ratios to one replica are those of real processes, from the simulator's README.

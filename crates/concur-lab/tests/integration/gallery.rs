@@ -37,7 +37,7 @@ fn every_scenario_keeps_its_winner() {
     for exhibit in &EXHIBITS {
         let scenario = exhibit.scenario();
         let comparison = Search::new(&scenario).unwrap().crossovers(false).run().unwrap();
-        println!("{}: {}", exhibit.name, comparison.reason());
+        println!("{}: {:#?}", exhibit.name, comparison.ranking_table().rows);
 
         let winner = &comparison.recommendations()[0];
         let advice = format!("{} has a new winner, so {PAGE} needs a new reason: {}", exhibit.name, comparison.headline()[0]);

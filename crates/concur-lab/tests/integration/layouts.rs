@@ -304,41 +304,49 @@ fn load_that_shards_cannot_carry_is_refused_with_the_reason() {
 
 #[test]
 #[ignore = "cargo xtask full lab"]
-fn regional_namespaces_gain_what_was_suggested() {
+fn suggested_regional_namespaces_are_faster() {
     let run = |namespaces: &str| {
         let scenario = Scenario::from_toml(&format!("{CLIENTS}{RAFT}workload = {{ clients = 6 }}\n{namespaces}")).unwrap();
         Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().result()
     };
     let shared = run("");
-    let text = suggestion(&shared, "divided by region").unwrap();
-    let is_close = |simulated_ms: f64, suggested_ms: f64| (simulated_ms - suggested_ms).abs() <= (0.1 * suggested_ms).max(4.0);
-    assert!(is_close(shared.recommendations[0].writes.unwrap().mean_ms, milliseconds(text)[0]), "{text}");
+    assert!(suggestion(&shared, "separate namespaces for virginia, for ireland and for tokyo").is_some(), "{:?}", shared.suggestions);
 
     let regions = ["virginia", "ireland", "tokyo"];
     let divided = run(&regions.map(|region| format!("[[namespace]]\nname = '{region}'\nclients = {{ \"{region}\" = 1 }}\n")).concat());
-    for (region, recommendation) in regions.iter().zip(&divided.recommendations[1..]) {
-        let suggested_ms = *milliseconds(text.split_inclusive(&format!(" for {region}")).next().unwrap()).last().unwrap();
-        assert!(is_close(recommendation.writes.unwrap().mean_ms, suggested_ms), "{text} {recommendation:?}");
+    let shared_ms = shared.recommendations[0].writes.unwrap().mean_ms;
+    for recommendation in &divided.recommendations[1..] {
+        assert!(recommendation.writes.unwrap().mean_ms < 0.75 * shared_ms, "{shared_ms} ms: {recommendation:?}");
     }
     assert_eq!(divided.suggestions, [""; 0]);
     assert_eq!(search(&format!("{RAFT}clients = {{ ireland = 1, paris = 1, frankfurt = 1 }}")).suggestions, [""; 0]);
 }
 
 #[test]
-fn options_state_the_longer_pause_and_are_not_repeated_once_taken() {
+fn options_are_not_repeated_once_taken() {
     let scenario = "clients = { virginia = 5, ohio = 4, tokyo = 1 }\nworkload = { rate = 500, reads = 0.999 }\n\
         candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ohio', 'montreal', 'tokyo', 'osaka', 'seoul'] }\n";
     let run = |text: &str| Search::new(&Scenario::from_toml(text).unwrap()).unwrap().seeds(1).crossovers(false).run().unwrap().result();
     let shared = run(scenario);
-    let regional = suggestion(&shared, "divided by region").unwrap();
+    assert!(suggestion(&shared, "divided by region").is_some());
     let divided = run(&format!("{scenario}namespace = [{{ name = 'jp', clients = {{ tokyo = 1 }} }}]"));
-    assert!(regional.contains(&format!("rises from 1 s to about {} s", divided.timeouts.election_ms / 1e3)), "{regional}");
+    assert_eq!(suggestion(&divided, "divided by region"), None);
 
-    let offer = suggestion(&shared, "local_reads").unwrap();
-    let [lease_ms, strong_ms, local_ms, _] = milliseconds(offer)[..] else { panic!("{offer}") };
+    let lease_ms = milliseconds(suggestion(&shared, "local_reads").unwrap())[0];
     let taken = run(&format!("{scenario}namespace = [{{ name = 'flags', local_reads = '{lease_ms} ms' }}]"));
     assert_eq!(suggestion(&taken, "local_reads"), None);
-    assert!(taken.warnings.concat().contains(&format!("from {strong_ms} ms to {local_ms} ms")), "{offer} {:?}", taken.warnings);
+}
+
+#[test]
+fn suggested_lease_lasts_through_the_loss_of_a_region() {
+    let result = search(
+        "clients = { tokyo = 1, frankfurt = 1 }\ngoals = { regions_lost = 1 }\nworkload = { clients = 2, reads = 0.9999 }\n\
+         candidates = { regions = ['tokyo', 'osaka', 'frankfurt', 'paris'], replicas = 4, strategies = 'multipaxos' }",
+    );
+    // Without Osaka, Tokyo renews its lease in Europe, which is over 200 ms away.
+    let leases_ms = Vec::from_iter(result.suggestions.iter().flat_map(|text| milliseconds(text)));
+    assert!(leases_ms.iter().all(|lease_ms| *lease_ms >= 300.0), "{:?}", result.suggestions);
+    assert_eq!(result.recommendations[0].quorums.map(|(prepare, ..)| prepare), Some(2), "healthy reads must stay in Japan");
 }
 
 #[test]
@@ -348,7 +356,7 @@ fn local_reads_are_named_with_the_price_that_diff_shows_and_never_chosen() {
     };
     let result = run("rate = 500, reads = 0.999", "");
     let text = suggestion(&result, "In `flags`, `local_reads").unwrap();
-    let [lease_ms, strong_ms, local_ms, wait_ms] = milliseconds(text)[..] else { panic!("{text}") };
+    let [lease_ms] = milliseconds(text)[..] else { panic!("{text}") };
     assert!(!result.cluster_toml.contains("local_reads") && !result.system_toml.contains("local_reads"));
 
     let system = System::from_toml(&result.cluster_toml).unwrap();
@@ -362,9 +370,8 @@ fn local_reads_are_named_with_the_price_that_diff_shows_and_never_chosen() {
         regions.map(|region| region.share * by_region[&region.region].as_secs_f64() * 1e3).sum::<f64>()
     };
     let (before, after) = (plan.latencies[0].before.as_ref().unwrap(), plan.latencies[0].after.as_ref().unwrap());
-    assert!((mean_ms(&after.regions) - mean_ms(&before.regions) - wait_ms).abs() <= 1.0, "{text} {plan}");
-    assert!((mean_ms(&before.strong_reads) - strong_ms).abs() <= 3.0, "{text} {plan}");
-    assert!((mean_ms(&after.strong_reads) - local_ms).abs() <= 1.0, "{text} {plan}");
+    assert!((mean_ms(&after.regions) - mean_ms(&before.regions) - 1.25 * lease_ms).abs() <= 1.0, "{text} {plan}");
+    assert!(mean_ms(&after.strong_reads) < 0.9 * mean_ms(&before.strong_reads), "{text} {plan}");
 
     for workload in ["rate = 500, reads = 0.99", "rate = 1, reads = 0.5", "rate = 500, reads = 0.999, level = 'eventual'"] {
         assert_eq!(suggestion(&run(workload, ""), "local_reads"), None, "{workload}");

@@ -1,7 +1,6 @@
 //! Integration tests of the lab.
 
 mod advice;
-mod captions;
 mod choice;
 mod closed_forms;
 mod combinations;
@@ -19,6 +18,7 @@ mod pauses;
 mod placement;
 mod properties;
 mod read_levels;
+mod reports;
 mod settings;
 mod survival;
 mod verdict_table;

@@ -1,8 +1,9 @@
 //! The objective, today's system, the preference for simplicity, and key skew.
 
-use crate::verdicts::{RAFT, THREE_REGIONS, assert_verdict_contains, rejection, search};
+use crate::verdicts::{RAFT, THREE_REGIONS, assert_verdict_contains, parse_restricted, rejection, search};
 use concur::{Scenario, System};
-use concur_lab::{Axis, Crossover, Curve, FIGURES, Metric, Search};
+use concur_charts::{Line, Unit};
+use concur_lab::{Axis, Search};
 
 #[test]
 fn objective_decides_the_leader() {
@@ -49,10 +50,12 @@ fn cheapest_system_has_only_the_nodes_that_its_p99_needs() {
 }
 
 #[test]
-fn verdict_begins_with_the_gain_over_the_baseline() {
+fn verdict_begins_with_the_baseline_and_ranks_it() {
     let with_baseline = |keys: &str| format!("{RAFT}clients = {{ virginia = 8, ohio = 1, tokyo = 1 }}\nbaseline = {{ {keys} }}");
     let result = search(&with_baseline("regions = ['tokyo', 'ohio', 'virginia']"));
-    assert!(result.verdict[0].starts_with("The recommendation lowers the mean latency by"), "{:#?}", result.verdict);
+    assert!(result.verdict[0].starts_with("The recommendation replaces today's Raft in"), "{:#?}", result.verdict);
+    let today = result.ranking.iter().find(|ranked| ranked.name == "Raft (today)").unwrap();
+    assert!(today.outcome.starts_with("row 1 gains"), "{today:#?}");
     assert!(result.baseline.is_some_and(|today| today.gain > 0.7 && today.recommended_value == result.rows[0].mean_ms));
 
     let result = search(&with_baseline("regions = ['virginia', 'ohio', 'tokyo']"));
@@ -61,11 +64,9 @@ fn verdict_begins_with_the_gain_over_the_baseline() {
     assert_eq!(result.baseline.unwrap().system, result.recommendations[0]);
 
     let result = search(&with_baseline("regions = ['virginia', 'virginia', 'ohio']"));
-    assert!(
-        result.verdict[0].contains("raises") && result.verdict[0].ends_with("does not survive the loss of virginia."),
-        "{:#?}",
-        result.verdict
-    );
+    assert!(result.verdict[0].ends_with("does not survive the loss of virginia."), "{:#?}", result.verdict);
+    let today = result.ranking.iter().find(|ranked| ranked.name == "Raft (today)").unwrap();
+    assert_eq!((today.score, today.outcome.as_str()), (None, "does not survive the loss of virginia"));
 
     let disjoint_quorums = "regions = ['ohio', 'ohio', 'ohio'], quorums = { accept = 1 }";
     for (keys, code) in [("regions = []", "C021"), ("regions = ['ohio'], leader = 'tokyo'", "C018"), (disjoint_quorums, "C020")] {
@@ -78,7 +79,7 @@ fn simpler_system_wins_within_the_error_of_the_model() {
     let result =
         search("clients = { virginia = 12, ireland = 1, oregon = 0 }\ncandidates = { strategies = ['raft', 'epaxos'], replicas = 3 }");
     assert!(result.rows[0].param_strategy == "raft" && result.rows[1].score < result.rows[0].score, "{:#?}", result.rows);
-    assert_verdict_contains(&result, "The fastest system gains only");
+    assert!(result.ranking[1].outcome.starts_with("gains only"), "{:#?}", result.ranking);
 }
 
 #[test]
@@ -103,17 +104,22 @@ fn verdict_and_file_have_the_same_timeouts() {
 }
 
 #[test]
-fn crossover_figure_names_the_crossovers_of_the_verdict() {
-    let scenario =
-        Scenario::from_toml(&format!("{THREE_REGIONS}candidates = {{ strategies = ['raft', 'epaxos'], replicas = 3 }}")).unwrap();
-    let mut comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
-    let lines = comparison.standings.iter().map(|result| vec![result.now.clone(); 2]).enumerate().collect();
-    comparison.curves.push(Curve { axis: Axis::Reads, values: vec![0.0, 1.0], lines });
-    comparison.crossovers.push(Crossover { axis: Axis::Reads, above: true, measure: Metric::Mean, at: 0.5, place: 1, winner: "raft" });
-    let answer = FIGURES.iter().find(|(name, _)| *name == "flip").unwrap().1(&comparison).unwrap().answer();
-    assert!(answer.contains("share of reads above 50 %"), "{answer}");
-    assert!(comparison.verdict().concat().contains("above 50 % reads"));
-    assert_eq!(comparison.first_crossover().crossings.len(), 1);
+fn crossover_of_the_verdict_is_marked_where_the_plotted_lines_cross() {
+    let candidates = "candidates = { strategies = ['raft', 'epaxos'], replicas = 3 }";
+    let scenario = parse_restricted(&format!("{THREE_REGIONS}{candidates}\nworkload = {{ clients = 6, api = 'native' }}"));
+    let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
+    let (crossover, chart) = (&comparison.crossovers[0], comparison.first_crossover());
+    assert_eq!(crossover.axis, Axis::Conflicts);
+
+    let value_at_crossover = |line: &Line| {
+        let [(x0, y0), (x1, y1)] = *line.points.windows(2).find(|pair| pair[1].0 >= crossover.at).unwrap() else { unreachable!() };
+        y0 + (y1 - y0) * (crossover.at - x0) / (x1 - x0)
+    };
+    assert!((value_at_crossover(&chart.lines[0]) - value_at_crossover(&chart.lines[1])).abs() < 1e-6, "{crossover:?} {chart:#?}");
+
+    let rate = Unit::Share.text(crossover.at);
+    assert!(comparison.verdict().concat().contains(&format!("above a conflict rate of {rate}")));
+    assert!(concur_charts::svg(&chart).contains(&format!("Raft is lowest from {rate}")));
 }
 
 #[test]

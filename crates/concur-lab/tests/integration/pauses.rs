@@ -2,7 +2,7 @@
 
 use concur::Scenario;
 use concur_charts::{Outcome, Picture};
-use concur_lab::{Comparison, Evaluation};
+use concur_lab::{Comparison, Evaluation, FIGURES, Search};
 use std::ops::Range;
 
 const RAFT: &str = "{ strategy = 'raft', leader = 'virginia', regions = ['virginia', 'ohio', 'montreal'] }";
@@ -44,7 +44,7 @@ fn report_names_no_failure_that_it_lacks_and_counts_the_nodes_that_its_map_hides
     compare("clients = { ohio = 1 }\nworkload.clients = 1", &[system], 1..2, |comparison| {
         let answer = comparison.pareto_front().answer();
         assert!(answer.ends_with(" when healthy."), "{answer}");
-        let footnotes = concur_lab::FIGURES[0].1(comparison).unwrap().footnotes();
+        let footnotes = FIGURES[0].1(comparison).unwrap().footnotes();
         assert!(footnotes.concat().contains("The whole cluster has 4 nodes."), "{footnotes:?}");
     });
 }
@@ -88,16 +88,45 @@ fn writes_that_never_resume_are_not_a_pause() {
 }
 
 #[test]
-fn timeline_shows_the_longest_pause_of_the_systems_that_lose_a_replica() {
+fn timeline_shows_each_system_under_its_own_worst_loss() {
     let elsewhere = "{ strategy = 'raft', leader = 'ohio', regions = ['ohio', 'montreal', 'oregon'] }";
     let scenario = "clients = { virginia = 1, ohio = 1, montreal = 1, oregon = 1 }\nworkload = { clients = 4, reads = 0.5 }";
     compare(scenario, &[RAFT, EPAXOS, elsewhere], 1..2, |comparison| {
-        let (timeline, pause_ms) = (comparison.fault_timeline().unwrap(), outcome(comparison, "virginia").pause_ms);
-        let answer = timeline.answer();
-        assert!(answer.starts_with("When virginia is lost, s0 stops for ") && answer.contains("s1 continues"), "{answer}");
-        assert_eq!(timeline.names(), ["s0", "s1"]);
-        assert!((timeline.pause_s(&timeline.lines[0]) * 1e3 - pause_ms).abs() < 1e-6, "{pause_ms} ms: {answer}");
+        let timeline = comparison.fault_timeline().unwrap();
+        let [raft_ms, epaxos_ms, elsewhere_ms] = [0, 1, 2].map(|index| timeline.pause_s(&timeline.lines[index]) * 1e3);
+        assert!((raft_ms - outcome(comparison, "virginia").pause_ms).abs() < 1e-6, "{raft_ms} ms");
+        assert!(epaxos_ms < ELECTION_MS.start, "{epaxos_ms} ms");
+        assert!(ELECTION_MS.contains(&elsewhere_ms), "{elsewhere_ms} ms");
+
+        let (_, build_figure) = FIGURES.iter().find(|(name, _)| *name == "fault").unwrap();
+        let faults = build_figure(comparison).unwrap().footnotes().remove(0);
+        assert!(faults.starts_with("For s0, virginia is lost.") && faults.ends_with("For s2, ohio is lost."), "{faults}");
     });
+}
+
+#[test]
+fn distant_members_lengthen_only_the_pause_of_their_own_system() {
+    let text = "clients = { virginia = 4, ohio = 3, sydney = 2 }\nworkload = { clients = 3, reads = 0.9, level = 'eventual' }\n\
+                candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ohio', 'montreal', 'sydney'] }\n";
+    let scenario = Scenario::from_toml(text).unwrap();
+    let comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
+    let observers = Vec::from_iter(comparison.picks().into_iter().map(|pick| pick.system.observers.len()));
+    assert_eq!(observers[..2], [1, 0], "the simplest system must lack the observer in sydney");
+
+    let timeline = comparison.fault_timeline().unwrap();
+    let [recommended_ms, simplest_ms] = [0, 1].map(|index| timeline.pause_s(&timeline.lines[index]) * 1e3);
+    assert!(ELECTION_MS.contains(&simplest_ms) && recommended_ms > 1.5 * simplest_ms, "{recommended_ms} ms and {simplest_ms} ms");
+}
+
+#[test]
+fn regional_namespace_pauses_for_its_own_election_timeout() {
+    let text = "clients = { sydney = 1 }\nworkload = { clients = 1 }\nnamespace = [{ name = 'eu', jurisdiction = 'EU' }]\n\
+                [candidates]\nstrategies = 'raft'\nreplicas = 3\nregions = ['sydney', 'singapore', 'tokyo', 'paris', 'frankfurt', 'ireland']";
+    let result = crate::verdicts::search_widely(text);
+    assert!(result.timeouts.election_ms > ELECTION_MS.end, "{:?}", result.timeouts);
+
+    let pause_s: f64 = result.table.rows[1].last().unwrap().strip_suffix(" s").unwrap().parse().unwrap();
+    assert!(ELECTION_MS.contains(&(pause_s * 1e3)), "{:#?}", result.table);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn another_namespace_does_not_change_the_default_one() {
 #[test]
 fn surviving_a_zone_allows_one_region() {
     let scenario = format!("clients = {{ virginia = 9, ireland = 1, oregon = 1 }}\n{RAFT}");
-    assert_verdict_contains(&search(&scenario), "three zones of virginia save");
+    assert_verdict_contains(&search(&scenario), "three zones of virginia.");
     let result = search(&format!("{scenario}survive = 'zone'"));
     assert_eq!(result.recommendations[0].regions, ["virginia"; 3]);
     assert!(result.verdict[0].contains("survives the loss of any one availability zone"), "{:#?}", result.verdict);

@@ -47,7 +47,7 @@ fn everywhere_is_kept_and_moves_the_spare_voter_closer() {
     for (simulated_ms, predicted_ms) in [(row.mean_ms, row.predicted_mean_ms), (row.after_ms, row.predicted_after_ms)] {
         assert!((1.0..1.25).contains(&(simulated_ms / predicted_ms)), "{row:?}");
     }
-    assert_verdict_contains(&result, "(`everywhere`), which adds");
+    assert_verdict_contains(&result, "has applied it (`everywhere`)");
     assert!(comparison.inputs().entries.iter().any(|(_, text)| text.contains("`everywhere`")));
     assert!(comparison.read_levels().unwrap().regions.iter().all(|region| region.stale_ms == 0.0));
 }
@@ -176,7 +176,7 @@ fn thrifty_is_recommended_only_for_a_measured_gain() {
     let regions = "clients = { virginia = 1 }\nregions = { ohio = {}, ireland = {} }\n";
     let scenario = parse_restricted(&format!("{regions}{candidates}{LARGE_VALUES}{namespace}"));
     let (result, system) = outputs(&search(&scenario).run().unwrap());
-    assert_verdict_contains(&result, "(`thrifty`), which lowers the monthly cost");
+    assert_verdict_contains(&result, "(`thrifty`), because `broadcast` had a worse score");
     assert_eq!((volume_of(&system), system.namespaces[0].volume), (Fanout::Thrifty, Some(Fanout::Broadcast)));
     let (broadcast, system) = outputs(&search(&scenario).keep_volume().run().unwrap());
     assert_eq!(volume_of(&system), Fanout::Broadcast);
@@ -191,7 +191,7 @@ fn warning_and_commands_say_that_they_leave_out_local_reads() {
         let comparison = search(&scenario).run().unwrap();
 
         let warnings = comparison.result().warnings.concat();
-        assert_eq!(warnings.contains("leave out its `local_reads`, which make each write 375 ms slower"), has_local_reads, "{warnings}");
+        assert_eq!(warnings.contains("leave out its `local_reads`"), has_local_reads, "{warnings}");
         let commands = comparison.commands().to_string();
         assert_eq!(commands.contains("no flag sets `local_reads`, so flags gets it"), has_local_reads, "{commands}");
     }

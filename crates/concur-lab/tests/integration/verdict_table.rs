@@ -1,5 +1,6 @@
 //! The verdict's table says what the written files do, marks what the user did not ask for, and says each thing once.
 
+use crate::choice::outcome;
 use crate::node_lists::deploy;
 use crate::verdicts::{RAFT, THREE_REGIONS, search, search_widely};
 use concur::System;
@@ -114,13 +115,13 @@ fn lower_tolerance_than_todays_is_a_warning_whose_remedy_works() {
 }
 
 #[test]
-fn tolerance_is_no_reason_against_a_system_that_tolerates_as_much() {
+fn voters_that_buy_no_tolerance_count_against_the_fastest_system() {
     let result = search(
         "clients = { virginia = 3, ireland = 2, tokyo = 1 }\nworkload = { clients = 6 }\n\
          candidates = { strategies = 'raft-direct', regions = ['virginia', 'ireland', 'tokyo', 'ohio', 'london'] }",
     );
     assert!(result.picks.iter().all(|pick| pick.tolerated_failures == 1), "{:#?}", result.picks);
-    assert!(result.reason.ends_with("because its 5 voters tolerate no more failures than 3 would."), "{}", result.reason);
+    assert_eq!(outcome(&result, PickLabel::Fastest), "5 voters tolerate only 1 failure");
 }
 
 #[test]

@@ -215,14 +215,15 @@ fn table_has_every_candidate_and_no_formula() {
 fn figures_agree_with_the_verdict_and_with_each_other() {
     let scenario = parse_restricted(&format!("{THREE_REGIONS}{RAFT}failure = [{{ lose = \"virginia\" }}]"));
     let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
-    let latencies = comparison.verdict()[1].strip_prefix("Writes take ").unwrap().split_once(". ").unwrap().0.to_owned();
-    assert!(comparison.tail_latency().answer().contains(&latencies), "{latencies}: {}", comparison.tail_latency().answer());
+    let writes = comparison.recommendations()[0].writes.unwrap();
+    let [median, p99] = [writes.median_ms, writes.p99_ms].map(|ms| concur_charts::Unit::Milliseconds.text(ms));
+    assert_eq!(comparison.tail_latency().answer(), format!("With Raft, the median is {median} and the p99 is {p99}."));
     let (fault, losses) = (comparison.fault_timeline().unwrap(), comparison.loss_matrix());
     let pause_ms = losses.losses.iter().find(|loss| loss.name == "virginia").unwrap().outcomes[0].pause_ms;
     assert!(pause_ms > 0.0 && (pause_ms - fault.pause_s(&fault.lines[0]) * 1e3).abs() < 1e-6);
     let diagram_summary = comparison.sequence_diagram().unwrap().answer();
     assert!(diagram_summary.contains("messages in a row"), "{diagram_summary}");
-    assert!(comparison.load_curve().answer().starts_with("Load doubles the median latency at"));
+    assert!(concur_charts::svg(&comparison.load_curve()).contains("median doubles at"));
 }
 
 #[test]

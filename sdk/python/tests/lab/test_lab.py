@@ -46,6 +46,8 @@ def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     assert search.table_.attrs["total"] == expected["table"]["total"] and expected["table"]["total"] in search._repr_html_()
     assert search.headline_ == "\n".join(expected["headline"])
     assert (search.reason_, search.warnings_) == (expected["reason"], expected["warnings"])
+    assert list(search.ranking_.outcome) == [ranked["outcome"] for ranked in expected["ranking"]]
+    assert list(search.ranking_.score) == pytest.approx(list(0.75 * search.ranking_.healthy + 0.25 * search.ranking_.after_failure))
     assert list(search.picks_.label) == ["recommended", "simplest", "fastest", "cheapest"]
     assert search.picks_.mean_ms[0] == expected["picks"][0]["mean_ms"]
     assert list(search.departures_.description) == [departure["description"] for departure in expected["departures"]]
