@@ -30,11 +30,11 @@
 //! 2. **The simulator** runs the real protocols for the best candidates of each protocol family: healthy, and under their worst configured
 //!    fault. In successive halving, the top half is rerun with more seeds. Thrifty fan-out is tried last. Each other namespace is then
 //!    placed in the same way.
-//! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`] is reported only if runs at half and at twice its value confirm it.
+//! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`], where two lines cross, is reported only if runs at half and at twice its value confirm it.
 //!
 //! Candidates are ranked by the [`score()`] of the scenario's [objective](concur::Objective). Each [`Departure`] from Raft with three voters
-//! and majorities must gain noticeably over the best system without it, and any change over today's system. The simplest, the fastest and
-//! the cheapest system are reported too, as [`Pick`]s. The same seed gives the same results.
+//! and majorities must gain noticeably over the best system without it, and any change over today's system. Its rivals are reported as
+//! [`RankedSystem`]s, and the simplest, the fastest and the cheapest system as [`Pick`]s. The same seed gives the same results.
 //!
 //! A namespace keeps the execution, the volume and the quorums that the scenario states, and its candidates are ranked with them.
 //!
