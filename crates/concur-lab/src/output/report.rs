@@ -19,6 +19,7 @@ use crate::output::search_result::SearchResult;
 use crate::search::comparison::Comparison;
 use crate::search::curve::Axis;
 use crate::search::successive_halving::SearchError;
+use concur::Order;
 use concur_base::helpers::pluralise;
 use concur_charts::{Inputs, Listing, Page, Picture, Section, TextTable};
 
@@ -67,7 +68,7 @@ const CAPTIONS: [(&str, &str); 14] = [
     ("tail", "The share of operations that take longer than a given time, while nothing fails."),
     ("levels", "The latency and the staleness of strong and weaker reads in each region."),
     ("lanes", "The messages of one write, from the region with most clients. Time runs downwards."),
-    ("fault", "The writes per second of each system, before and during the failure that hurts it most."),
+    ("fault", "The writes per second of each system, before and during a failure. A loss is the one that pauses that system longest."),
     ("losses", "The effect of each loss on each system."),
     ("knee", "The latency of each system as its load rises."),
     ("flip", "The latency of each system as one parameter of the workload changes. A mark shows where the lowest line changes."),
@@ -164,7 +165,9 @@ impl Comparison<'_> {
             "knee" => self.curves.iter().any(|curve| curve.axis == Axis::Load),
             "flip" => {
                 let has_curve = self.curves.iter().any(|curve| curve.axis == Axis::Conflicts);
-                !self.crossovers.is_empty() || (has_curve && self.drawn_results().len() > 1)
+                // In a total order all commands conflict anyway, so such a line is flat.
+                let has_slope = self.drawn_results().iter().any(|result| result.ranked.candidate.order == Order::PerKey);
+                !self.crossovers.is_empty() || (has_curve && has_slope)
             }
             "needs" => Requirements::of(self.space.scenario).iter().any(|namespace| !namespace.needs.is_empty()),
             _ => true,

@@ -21,7 +21,7 @@ fn best_regions(text: &str) -> Vec<String> {
 #[test]
 fn neighbours_are_recommended_and_the_named_regions_reported() {
     let result = search(&format!("{SHOP}{RAFT}"));
-    let named = result.ranking.iter().find(|ranked| ranked.name.ends_with("in the named regions")).unwrap();
+    let named = result.ranking.iter().find(|ranked| ranked.name == "Raft (named regions)").unwrap();
     assert_eq!(named.system.regions, ["virginia", "ireland", "tokyo"]);
     assert!(result.recommendations[0].objective_value < 0.6 * result.within_named_regions.unwrap().objective_value);
     assert!(System::from_toml(&result.system_toml).unwrap().members.iter().any(|member| member.region == "ohio"));

@@ -82,7 +82,7 @@ impl Comparison<'_> {
         }
         let name = match &faults[..] {
             [first, others @ ..] if others.iter().all(|other| other == first) => first.describe(&self.space.places),
-            _ => "its worst failure occurs".into(),
+            _ => "its own failure occurs".into(),
         };
         Ok(FaultTimeline { lines, spans: vec![Span { name, from_s: start_s, to_s: end_s }] })
     }

@@ -1,5 +1,6 @@
 //! The systems that the figures draw, and their names.
 
+use crate::model::client_places::is_client_only;
 use crate::output::captioned::Captioned;
 use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
@@ -16,6 +17,11 @@ impl Comparison<'_> {
         let title = result.ranked.candidate.strategy.0.traits.title;
         if self.replaced_baseline().is_some_and(is_result) {
             return format!("{title} (today)");
+        }
+        if self.within_named_regions.iter().any(|(_, other)| is_result(other)) {
+            let scenario = self.space.scenario;
+            let has_cities = scenario.region_names().any(|name| is_client_only(scenario, name));
+            return format!("{title} ({} regions)", if has_cities { "nearest" } else { "named" });
         }
 
         let is_namesake = |other: &CandidateResult| !is_result(other) && other.ranked.candidate.name() == result.ranked.candidate.name();

@@ -1,7 +1,6 @@
 //! The reason for the recommendation: a table of it and its rivals, and the rule by which they were ranked.
 
 use super::table::{EMPTY_CELL, list_regions, quorums_line};
-use crate::model::client_places::is_client_only;
 use crate::model::objective::objective_noun;
 use crate::model::search_space::DEFAULT_NAMESPACE;
 use crate::model::text::{format_dollars, format_latency, format_percent};
@@ -38,7 +37,8 @@ impl Comparison<'_> {
         }
         let today = if self.baseline.is_some() { " So must any change to today's system." } else { "" };
         format!(
-            "The score is {score}. Another protocol than Raft, more than three voters, or other quorums must each lower it by {gain}.{today}"
+            "The score is {score}. Another protocol than Raft, more than three voters, other quorums or an added region must each lower \
+             it by {gain}, against the best system without that change.{today}"
         )
     }
 
@@ -50,7 +50,7 @@ impl Comparison<'_> {
 
     /// The [`ranking`](Self::ranking) as text. Outcomes refer to its rows by their numbers.
     pub fn ranking_table(&self) -> TextTable {
-        let columns = ["row", "system", "voters and observers", "healthy", "after failure", "score", "outcome"].map(String::from).to_vec();
+        let columns = ["row", "system", "voters", "healthy", "after failure", "score", "outcome"].map(String::from).to_vec();
         let format = if self.space.objective() == Objective::Cost { format_dollars } else { format_latency };
 
         let mut rows = Vec::new();
@@ -85,14 +85,9 @@ impl Comparison<'_> {
         let failure = self.worst_failure(result).filter(|_| !stops && space.objective() != Objective::Cost);
         let [healthy, after_failure] = result.score_parts();
 
-        let mut name = self.label(result);
-        if self.within_named_regions.iter().any(|(_, other)| std::ptr::eq(other, result)) {
-            let has_cities = space.scenario.region_names().any(|name| is_client_only(space.scenario, name));
-            name += if has_cities { ", in the nearest regions" } else { ", in the named regions" };
-        }
         let etcd_namespace = if is_recommended { self.etcd_namespace() } else { etcd_namespace(space.scenario).into() };
         RankedSystem {
-            name,
+            name: self.label(result),
             system: Recommendation::new(space, result, &etcd_namespace),
             healthy,
             after_failure: failure.as_ref().map(|_| after_failure),
