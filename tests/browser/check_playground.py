@@ -4,8 +4,8 @@
     check_playground.py CONCUR [--shots DIRECTORY]
 
 Crashes Raft's leader and sees the election, then makes two EPaxos writes conflict and sees the slow path. Sees a deposed leader's entry
-appear and be discarded. Also follows the guide through every experiment, rewinds, saves a replay, and checks the errors and the layout at
-a phone's and a laptop's width.
+appear and be discarded. Also follows the guide through every experiment and after detours, rewinds, saves a replay, and checks the
+errors and the layout at a phone's and a laptop's width.
 """
 
 import argparse
@@ -24,6 +24,24 @@ from check_replay import Tab
 VIEWPORTS = [(400, "light"), (1366, "light"), (1366, "dark")]
 PRESSES_MAX = 80
 FOCUSED_NAME = "document.activeElement.ariaLabel ?? document.activeElement.textContent"
+# What the guide may say about a replica, and the element that must then exist on the replica's card.
+GUIDE_CLAIMS = [
+    (r"r(\d) (?:leads|is the leader|is it|is cut off, but still believes)", ".replica.leader:nth-child({})"),
+    (r"(?<!old )leader(?: is|,)? r(\d)", ".replica.leader:nth-child({})"),
+    (r"r(\d)(?:'s log has the write|'s entry| still has its entry)", ".replica:nth-child({}) .uncommitted"),
+    (r"r(\d) has discarded", ".replica:nth-child({}) .discarded"),
+    (r"r(\d) is down", ".replica.down:nth-child({})"),
+]
+# An experiment, and what a reader may press before following its guide.
+DETOURS = [
+    ["Cut off the leader", "Cut r0–r2", "Cut r0–r1"],
+    ["Cut off the leader", "Cut r0–r1", "Cut r0–r2", "Next step", "Next step"],
+    ["Cut off the leader", "Cut r0–r1", "Cut r0–r2", *["Next step"] * 12],
+    ["Cut off the leader", "Cut r1–r2", "Write at r0", "Crash r1"],
+    ["Crash the leader", "Crash r1", "Crash r0"],
+    ["Make writes conflict", "Write at r2", *["Next step"] * 8],
+    ["Race two protocols", "Crash r0", *["Next step"] * 12],
+]
 
 
 class PlaygroundTab(Tab):
@@ -73,6 +91,20 @@ class PlaygroundTab(Tab):
                 self.press("n")
         self.expect_text(".caption", text)
 
+    def follow_guide(self, name: str) -> None:
+        """Presses the suggested buttons until the end, and compares the guide's claims with the replicas' cards."""
+        for _ in range(PRESSES_MAX):
+            guide = self.text("#guide")
+            for claim, card in GUIDE_CLAIMS:
+                if match := re.search(claim, guide):
+                    self.expect(f"{name}: the cards agree with “{guide}”", self.text(card.format(int(match[1]) + 1)) != "")
+            if not self.text(".suggested"):
+                break
+            self.focus("document.activeElement.matches('.suggested')")
+            self.press("Enter")
+            self.wait_for_server()
+        self.expect(f"the end of “{name}”", self.text("#guide")[:5], "Done.")
+
     def check_layout(self, name: str, shots: pathlib.Path | None) -> None:
         for width, scheme in VIEWPORTS:
             self.emulate(width, scheme)
@@ -106,6 +138,7 @@ def check_election_and_slow_path(tab: PlaygroundTab, shots: pathlib.Path | None)
     tab.expect_text(".uncommitted", "put x = 1")
     tab.step_until("r1 takes the fast path")
     tab.step_until("r2 completes the slow path")
+    tab.expect_text(".caption", "dependency on “put x = 1”")
     tab.expect_text("#guide", "Done.")
     tab.check_layout("conflict", shots)
 
@@ -114,7 +147,8 @@ def check_election_and_slow_path(tab: PlaygroundTab, shots: pathlib.Path | None)
     tab.press("y")
     tab.activate("Write at r2")
     tab.step_until("r2 takes the fast path")
-    tab.expect_text("#guide", "No write takes the slow path")
+    tab.press("End")
+    tab.expect_text("#guide", "No write has taken the slow path")
     tab.focus("document.activeElement.id == 'key'")
     tab.press("x")
 
@@ -164,15 +198,15 @@ def check_background_messages(tab: PlaygroundTab) -> None:
 def check_guide_leads_through_every_experiment(tab: PlaygroundTab, shots: pathlib.Path | None) -> None:
     for title in tab.text("#experiments button").split(" | "):
         tab.activate(title)
-        for _ in range(PRESSES_MAX):
-            if not tab.text(".suggested"):
-                break
-            tab.focus("document.activeElement.matches('.suggested')")
-            tab.press("Enter")
-            tab.wait_for_server()
-        tab.expect(f"the end of “{title}”", tab.text("#guide")[:5], "Done.")
+        tab.follow_guide(title)
     tab.expect_text(".panel h2", "Raft | EPaxos")
     tab.check_layout("race", shots)
+
+
+def check_guide_continues_after_detours(tab: PlaygroundTab) -> None:
+    for detour in DETOURS:
+        tab.activate(*detour)
+        tab.follow_guide(", ".join(detour))
 
 
 def check_rewind(tab: PlaygroundTab) -> None:
@@ -235,6 +269,7 @@ def check(browser: Browser, server: subprocess.Popen[str], scratch: pathlib.Path
     check_deposed_leader(tab, shots)
     check_background_messages(tab)
     check_guide_leads_through_every_experiment(tab, shots)
+    check_guide_continues_after_detours(tab)
     check_rewind(tab)
     saved_page = check_setup_and_saving(tab, scratch, shots)
     check_errors(tab, url, server)

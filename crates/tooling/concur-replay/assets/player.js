@@ -590,4 +590,4 @@ function openEmbeddedRun() {
 
 if (control("run")) openEmbeddedRun();
 
-export { control, element, highlights, indexAt, loadRun, panels, player, recent, settings, show, stopPlaying, togglePlay };
+export { control, currentState, element, highlights, indexAt, loadRun, panels, player, recent, settings, show, stopPlaying, togglePlay };

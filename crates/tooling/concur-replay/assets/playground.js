@@ -2,7 +2,7 @@
 // src/lessons/playground.rs describes the query. Text reaches the document only through textContent.
 
 import { EXPERIMENTS, findGuidance } from "./experiments.js";
-import { control, element, highlights, indexAt, loadRun, panels, player, recent, settings, show, stopPlaying, togglePlay } from "./player.js";
+import { control, currentState, element, highlights, indexAt, loadRun, panels, player, recent, settings, show, stopPlaying, togglePlay } from "./player.js";
 
 // A fixed scale in microseconds, so that an action does not change the picture of the past.
 const TYPICAL_DELAY = 40_000;
@@ -189,6 +189,61 @@ function mountActionButtons() {
   control("link-actions").replaceChildren(...links.map((link) => faultButton("cut", link)));
 }
 
+// ---- The state on the screen, for the guide
+
+const soFar = (list) => recent(list, player.index, Infinity);
+const hasNextStep = () => highlights.at(-1) > player.index;
+const isWrite = (name) => name.includes("put ");
+
+function readReplica(replica, id) {
+  const isUp = soFar(replica.machine).at(-1)?.status === "up";
+  const state = currentState(replica, player.index);
+  const details = soFar(replica.details).filter(({ time }) => time <= player.time);
+  return {
+    id,
+    isUp,
+    isLeader: isUp && state?.role === "leader",
+    // The card shows it with its name, as in "term 2".
+    ballot: Number(/\d+/.exec(state?.ballot)?.[0]),
+    leaderId: state?.leader,
+    uncommittedWrites: (details.at(-1)?.uncommitted ?? []).filter(({ value }) => isWrite(value)),
+    discardedWrites: details.flatMap(({ discarded }) => discarded).filter(({ value }) => isWrite(value)),
+  };
+}
+
+/** Each write with its latest replica, the time of its first request and that of its successful reply. */
+function readWrites(panel) {
+  const writes = new Map();
+  for (const { type, operation, node, time, error } of soFar(panel.marks).filter((mark) => isWrite(mark.operation ?? ""))) {
+    if (type === "request") writes.set(operation, { sentAt: time, ...writes.get(operation), node });
+    else if (!error) writes.get(operation).answeredAt = time;
+  }
+  return [...writes.values()];
+}
+
+function readCluster(panel) {
+  const replicas = panel.replicas.map(readReplica);
+  const committedValues = soFar(panel.entries).map(({ value }) => value);
+  for (const replica of replicas) {
+    const otherValues = replicas.filter((other) => other !== replica).flatMap((other) => other.uncommittedWrites.map(({ value }) => value));
+    replica.unsharedWrites = replica.uncommittedWrites.filter(({ value }) => !otherValues.includes(value) && !committedValues.includes(value));
+  }
+
+  const events = soFar(panel.events);
+  const wasLeader = ({ node, index }) => recent(panel.replicas[node].state, index, 1)[0]?.role === "leader";
+  const leaderCrash = events.findLast((event) => event.type === "machine" && event.status === "down" && wasLeader(event));
+  return {
+    now: player.time,
+    replicas,
+    // A leader that is cut off may not know yet that it has a successor.
+    leader: replicas.filter(({ isLeader }) => isLeader).sort((a, b) => b.ballot - a.ballot)[0],
+    crashedLeader: replicas[leaderCrash?.node],
+    cutLinks: (soFar(panel.partition).at(-1)?.links ?? []).filter(([from, to]) => from < to),
+    writes: readWrites(panel),
+    timesOf: (transition) => events.filter(({ type, name }) => type === "transition" && name === transition).map(({ time }) => time),
+  };
+}
+
 // ---- Drawing
 
 /** Leaves equal text alone, so that a screen reader does not repeat it and a click that has begun is not lost. */
@@ -222,8 +277,7 @@ function drawSetup() {
 }
 
 function drawGuide() {
-  const actions = run.actions.map((action) => ({ time: timeOfAction(action), button: action.command.replace(/\.[a-z]$/, "") }));
-  const guidance = findGuidance(run.experiment, actions, panels.map((panel) => [...panel.events, ...panel.details]), player.time);
+  const guidance = findGuidance(run.experiment, panels.map(readCluster), hasNextStep());
   const guide = control("guide");
   if (guide.textContent !== `${guidance.heading} ${guidance.text}`) {
     guide.replaceChildren(element("strong", "", guidance.heading), ` ${guidance.text}`);
@@ -235,13 +289,12 @@ function drawGuide() {
 }
 
 function drawStatus() {
-  const hasNextStep = highlights.at(-1) > player.index;
   const laterCount = run.actions.length - pastActions().length;
   const titles = run.strategies.map((name) => findStrategy(name).title);
   control("clock").textContent = `${titles.join(" and ")} at ${milliseconds(player.time - settings.origin)}`;
-  control("next").ariaDisabled = !hasNextStep;
+  control("next").ariaDisabled = !hasNextStep();
   if (laterCount) setText(control("status"), `Acting now discards ${laterCount} later action${laterCount > 1 ? "s" : ""}.`);
-  else setText(control("status"), hasNextStep || !run.actions.length ? "" : "No more steps until you act.");
+  else setText(control("status"), hasNextStep() || !run.actions.length ? "" : "No more steps until you act.");
 }
 
 /** What the client of a request knows at present. */

@@ -5,6 +5,7 @@
 
 mod comparison;
 mod custom;
+mod dependencies;
 mod labels;
 mod message_text;
 mod narration;

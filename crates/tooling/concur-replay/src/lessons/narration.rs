@@ -102,7 +102,7 @@ pub(super) fn sent_message(observation: &Observation) -> Option<(usize, usize, &
 }
 
 /// An operation's name, in quotation marks if it has several words.
-fn quote(operation: &str) -> String {
+pub(super) fn quote(operation: &str) -> String {
     if operation.contains(' ') { format!("“{operation}”") } else { operation.into() }
 }
 

@@ -1,5 +1,6 @@
 //! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
+use super::dependencies::narrate_dependencies;
 use super::labels::Labels;
 use super::message_text::simplify_message;
 use super::narration::{Detail, narrate, narrate_log_changes};
@@ -278,7 +279,8 @@ impl<'a> Script<'a> {
 
         let log_captions =
             if detail == Detail::Full { narrate_log_changes(schedule.strategy, &details, &observations, labels) } else { Vec::new() };
-        let mut sentences = [log_captions, script_captions, narrate(strategy, &observations, WARM_UP, detail)].concat();
+        let event_captions = narrate(strategy, &observations, WARM_UP, detail);
+        let mut sentences = [log_captions, script_captions, event_captions, narrate_dependencies(&details, &observations)].concat();
         sentences.sort_by_key(|(index, caption)| (caption.at, *index));
         let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
         let merge_captions = |moment: &[Caption]| {

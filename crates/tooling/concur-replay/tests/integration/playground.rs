@@ -200,6 +200,19 @@ fn only_writes_to_one_key_take_the_slow_path() {
 }
 
 #[test]
+fn slow_path_names_the_dependency_that_caused_it() {
+    let conflict = story(&run("strategy=epaxos", &["1.put.1.x", "2.put.2.x"]), 0);
+    let answer = "answers that “put x = 2” must also depend on “put x = 1”";
+    assert!(conflict.find(answer).expect(&conflict) < conflict.find("r2 completes the slow path").unwrap(), "{conflict}");
+    let completion = conflict.lines().find(|caption| caption.contains("r2 completes the slow path")).unwrap();
+    assert!(completion.contains("“put x = 2” is committed with a dependency on “put x = 1”"), "{completion}");
+
+    // The last write depends on the first, but its proposal says so already.
+    let no_conflict = story(&run("strategy=epaxos", &["1.put.1.x", "2.put.2.y", "1000.put.2.x"]), 0);
+    assert!(!no_conflict.contains("depend on “") && !no_conflict.contains("dependency on “"), "{no_conflict}");
+}
+
+#[test]
 fn cut_affects_one_link_until_it_heals() {
     let actions = ["1.cut.1.0", "2.put.0.x", "200.heal.0.1", "1000.put.0.x"];
     let story = story(&run("strategy=raft", &actions), 0);
