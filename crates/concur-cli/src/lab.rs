@@ -15,7 +15,7 @@ use crate::terminal::text_file;
 use clap::{Args, ValueEnum};
 use concur::{Document, Objective, Quorums, Scenario, System, ValidationError};
 use concur_backup::files::{Access, PendingFile, write_report};
-use concur_lab::{Comparison, EXAMPLE, FIGURES, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
+use concur_lab::{Comparison, EXAMPLE, FIGURES, Progress, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -323,7 +323,7 @@ impl SearchArgs {
             ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{}", error.message())))?;
         let scenario = &mut parsed.scenario;
         if let Some(file) = &self.topology {
-            concur_lab::add_topology(scenario, &crate::lab::check::topology::read_topology(file, REGIONS_MAX)?);
+            concur_lab::add_topology(scenario, &crate::lab::check::topology::read_topology(file)?);
         }
         scenario.candidates.objective = self.objective.unwrap_or(scenario.candidates.objective);
         Ok(parsed)

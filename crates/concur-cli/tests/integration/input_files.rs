@@ -67,10 +67,10 @@ const TABLE: &str = "site,eu,us,asia\neu,0,90.5,230\nus,90.5,0,150\nasia,230,150
 fn topology_file_variants_are_accepted_or_explained() {
     // Each accepted variant runs a simulation, so the parser's own tests cover the layouts of a table.
     let variants = [
-        ("a word", TABLE.replace("90.5", "n/a").into_bytes(), Error("line 2: `n/a` is not a number")),
+        ("a word", TABLE.replace("90.5", "slow").into_bytes(), Error("line 2: `slow` is not a number")),
         ("a missing pair", b"from,to,rtt\neu,us,90.5\neu,asia,230\n".to_vec(), Error("between `us` and `asia` is missing")),
         ("CR line endings", TABLE.replace('\n', "\r").into_bytes(), SameOutput),
-        ("a Markdown fence", format!("```\n{TABLE}```\n").into_bytes(), Error("line 6: ````` is not in the header row")),
+        ("a Markdown fence", format!("```\n{TABLE}```\n").into_bytes(), SameOutput),
         ("an empty file", Vec::new(), Error("it is empty")),
     ];
     let arguments = ["check", "--latency", "--strategy", "raft", "-o", "json", "--topology", "-"];

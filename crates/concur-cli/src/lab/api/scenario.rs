@@ -5,7 +5,7 @@ use crate::lab::ScenarioFile;
 use crate::lab::check::topology::{parse_topology, read_topology};
 use crate::terminal::exit::Failure;
 use concur::{Design, Member, Scenario, System};
-use concur_lab::{REGIONS_MAX, SearchSpace};
+use concur_lab::SearchSpace;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
@@ -160,8 +160,8 @@ impl ScenarioParams {
     fn parse(self) -> ApiResult<ScenarioFile> {
         let mut file = ScenarioFile::parse(&toml_entries(&self.tables).join("\n"))?;
         let topology = match self.round_trips {
-            Some(RoundTripSource::Csv(text)) => parse_topology(&text, REGIONS_MAX),
-            Some(RoundTripSource::File(path)) => read_topology(&path, REGIONS_MAX).map_err(Failure::into_message),
+            Some(RoundTripSource::Csv(text)) => parse_topology(&text),
+            Some(RoundTripSource::File(path)) => read_topology(&path).map_err(Failure::into_message),
             None => return Ok(file),
         };
         let fix = "pass a matrix of milliseconds, or the columns from, to and rtt";

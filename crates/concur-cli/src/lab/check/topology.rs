@@ -3,15 +3,17 @@
 mod annotations;
 #[cfg(test)]
 mod layout_tests;
+mod matrix;
 
 use crate::lab::csv_table::{self, Row};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::escape_bytes;
 use crate::terminal::text_file;
 use annotations::{is_summary, take_unit_row, title_unit_ms, unit_ms};
-use concur_simulator::latency::{self, Topology};
+use concur_simulator::latency::Topology;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 /// The maximum number of sites for `concur check --latency`, which places one replica at each.
 const SITES_MAX: usize = 7;
@@ -19,12 +21,21 @@ const SITES_MAX: usize = 7;
 const RTT_MS_MAX: f64 = 4_000.0;
 /// The number of rows searched for the header. Titles and comments may precede it.
 const HEADER_SEARCH_ROWS_MAX: usize = 20;
-/// The number of columns inspected, which allows for columns that are not sites.
-const COLUMNS_MAX: usize = 50;
+/// The maximum number of sites in a table for the lab, which uses only those that it needs. All large providers together have fewer.
+const LAB_SITES_MAX: usize = 500;
 
-/// Reads a table of round trips. A pair that a `from,to,rtt` table omits is 0, which the lab takes for not measured.
-pub(crate) fn read_topology(file: &Path, sites_max: usize) -> CliResult<Topology> {
-    read_table(file, |text| parse_topology(text, sites_max))
+/// The round trips of a table, whatever its layout.
+#[derive(Default)]
+struct PairList {
+    /// The sites whose order and spelling the table gives apart from its pairs.
+    sites: Vec<String>,
+    /// The cells `from`, `to` and `rtt` of each measurement.
+    rows: Vec<Row>,
+}
+
+/// Reads a table of round trips. A pair that it omits is 0, which the lab takes for not measured.
+pub(crate) fn read_topology(file: &Path) -> CliResult<Topology> {
+    read_table(file, parse_topology)
 }
 
 /// Reads a table that has every pair of its sites.
@@ -60,8 +71,8 @@ pub(super) fn from_regions(names: &[String]) -> CliResult<(String, Topology)> {
     Ok((source.map_or("one region".into(), |source| format!("round trips {source}")), Topology { sites: names.to_vec(), rtt }))
 }
 
-pub(crate) fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
-    parse_table(text, sites_max, false)
+pub(crate) fn parse_topology(text: &str) -> Result<Topology, String> {
+    parse_table(text, LAB_SITES_MAX, false)
 }
 
 fn parse_table(text: &str, sites_max: usize, needs_all_pairs: bool) -> Result<Topology, String> {
@@ -93,57 +104,20 @@ fn parse_table(text: &str, sites_max: usize, needs_all_pairs: bool) -> Result<To
         let unit_ms = if own_unit_ms.is_some() { own_unit_ms } else { table_unit_ms(titles)? };
         let mut rows = without_summaries(rows, &[from, to]);
         append_unit_column(&mut rows, headings, rtt);
-        return parse_pair_list(&rows, columns, &number_format(&rows, unit_ms), sites_max, needs_all_pairs);
+        let number_format = number_format(&rows, unit_ms);
+        for row in &mut rows {
+            row.cells = columns.map(|column| row.cells.get(column).cloned().unwrap_or_default()).into();
+        }
+        return build_topology(&PairList { sites: Vec::new(), rows }, &number_format, sites_max, needs_all_pairs);
     }
 
-    let (header, name_column) = find_header(&table.rows);
-    let unit_ms = table_unit_ms(table.rows.get(..=header).unwrap_or_default())?;
-    let Some((header, rows)) = table.rows[header..].split_first() else {
+    if table.rows.is_empty() {
         return Err("it is empty: expected a `site,A,B` header, then one row of milliseconds per site".into());
-    };
-    let rows = &without_summaries(rows, &[name_column])[..];
-    // A column without a name or without any number is not a site.
-    let is_site = |column: &usize| {
-        let has_number = |row: &Row| row.cells.get(*column).is_some_and(|cell| cell.contains(|c: char| c.is_ascii_digit()));
-        let has_site_name = |row: &Row| eq_ignore_case(row.cells.get(name_column), &header.cells[*column]);
-        rows.is_empty() || rows.iter().any(|row| has_site_name(row) || has_number(row))
-    };
-    let named_columns = (0..header.cells.len()).filter(|column| *column != name_column && !header.cells[*column].is_empty());
-    let columns: Vec<usize> =
-        named_columns.take(COLUMNS_MAX).filter(|column| !is_summary(&header.cells[*column])).filter(is_site).collect();
-    if let Some(pairs) = pairs_of_strict_triangle(header, rows, name_column, &columns) {
-        return parse_pair_list(&pairs, [0, 1, 2], &number_format(rows, unit_ms), sites_max, needs_all_pairs);
     }
-    let sites: Vec<String> = columns.iter().map(|column| header.cells[*column].clone()).collect();
-    if sites.len() > sites_max {
-        return Err(format!("line {} has more than {sites_max} sites, which is the simulation limit", header.line));
-    }
-    let number_format = number_format(rows, unit_ms);
-    let row = |row: &Row| {
-        let site = row.cells.get(name_column).cloned().unwrap_or_default();
-        let site = sites.iter().find(|entry| eq_ignore_case(Some(&site), entry)).cloned().unwrap_or(site);
-        let cell = |(column, to): (&usize, &String)| {
-            // A triangular table gives each round trip in one direction.
-            let opposite = || {
-                let column = columns[sites.iter().position(|other| *other == site)?];
-                filled_cell(rows.iter().find(|other| eq_ignore_case(other.cells.get(name_column), to))?, column)
-            };
-            match filled_cell(row, *column).or_else(opposite) {
-                Some((_, cell)) if *to == site && !cell.contains(|c: char| c.is_ascii_digit()) => Ok(0.0),
-                Some((line, cell)) => number_format.parse_millis(cell).map_err(|reason| format!("line {line}: {reason}")),
-                None if *to == site => Ok(0.0),
-                None => Err(format!("line {}: the round trip from `{site}` to `{to}` is missing", row.line)),
-            }
-        };
-        let is_known_site = sites.contains(&site) || site.is_empty();
-        let rtt_ms = if is_known_site { columns.iter().zip(&sites).map(cell).collect::<Result<_, _>>()? } else { Vec::new() };
-        Ok(latency::Row { line: row.line, site, rtt_ms })
-    };
-    let has_two_names = |row: &Row| row.cells.iter().filter(|cell| cell.starts_with(char::is_alphabetic)).count() > 1;
-    let may_list_pairs = !rows.is_empty() && rows.iter().all(has_two_names);
-    let hint = if may_list_pairs { "; a table with one row per pair needs the headings `from`, `to` and `rtt (ms)`" } else { "" };
-    let parsed_rows: Result<Vec<_>, String> = rows.iter().map(row).collect();
-    parsed_rows.and_then(|rows| Topology::from_rows(sites.clone(), rows)).map_err(|reason| reason + hint)
+    let (header, name_column) = matrix::find_header(&table.rows);
+    let unit_ms = table_unit_ms(&table.rows[..=header])?;
+    let list = matrix::list_pairs(&table.rows, header, name_column)?;
+    build_topology(&list, &number_format(&list.rows, unit_ms), sites_max, needs_all_pairs)
 }
 
 fn without_summaries(rows: &[Row], name_columns: &[usize]) -> Vec<Row> {
@@ -167,22 +141,9 @@ fn append_unit_column(rows: &mut [Row], headings: &[String], rtt_column: usize) 
 
 /// A cell with its line, unless it is blank or struck out.
 fn filled_cell(row: &Row, column: usize) -> Option<(usize, &str)> {
-    row.cells.get(column).map(|cell| (row.line, cell.as_str())).filter(|(_, cell)| !["", "-", "–", "—", "x", "X"].contains(cell))
-}
-
-/// The `from,to,rtt` rows of a triangle without a diagonal, in which one site has no row and another no column.
-fn pairs_of_strict_triangle(header: &Row, rows: &[Row], name_column: usize, columns: &[usize]) -> Option<Vec<Row>> {
-    (rows.len() == columns.len() && rows.len() > 1).then_some(())?;
-    let mut pairs = Vec::new();
-    for row in rows {
-        let from = row.cells.get(name_column)?;
-        for (column, (line, cell)) in columns.iter().filter_map(|&column| Some((column, filled_cell(row, column)?))) {
-            (!eq_ignore_case(Some(from), &header.cells[column])).then_some(())?;
-            pairs.push(Row { line, cells: vec![from.clone(), header.cells[column].clone(), cell.into()] });
-        }
-    }
-    let lacks_column = |row: &Row| !header.cells.iter().any(|site| eq_ignore_case(row.cells.get(name_column), site));
-    (pairs.len() == rows.len() * (rows.len() + 1) / 2 && rows.iter().any(lacks_column)).then_some(pairs)
+    const BLANKS: [&str; 8] = ["", "-", "–", "—", "x", "n/a", "nan", "null"];
+    let is_blank = |cell: &str| BLANKS.iter().any(|blank| cell.eq_ignore_ascii_case(blank));
+    row.cells.get(column).filter(|cell| !is_blank(cell)).map(|cell| (row.line, cell.as_str()))
 }
 
 /// The rows of a table that has one for each pair of sites, and the columns of the two sites and of their round trip.
@@ -200,7 +161,9 @@ fn find_pair_list(rows: &[Row]) -> Option<(&[Row], [usize; 3])> {
         };
         let typical_rtt = header.cells.iter().position(|cell| is_typical(cell) && is_round_trip(cell));
         let any_rtt = header.cells.iter().position(is_round_trip).or(rtt);
-        (from != to).then_some((&rows[index + 1..], [from?, to?, typical_rtt.or(any_rtt)?]))
+        let [from, to, rtt] = [from?, to?, typical_rtt.or(any_rtt)?];
+        // A matrix may label its axes, as in `Source,Destination (ms)`.
+        (from != to && from != rtt && to != rtt).then_some((&rows[index + 1..], [from, to, rtt]))
     };
     let is_name = |row: &Row, column| filled_cell(row, column).is_some_and(|(_, cell)| cell.starts_with(char::is_alphabetic));
     let is_pair = |row: &Row| row.cells.len() == 3 && is_name(row, 0) && is_name(row, 1) && !is_name(row, 2);
@@ -213,68 +176,42 @@ fn heading_unit_ms(heading: &str) -> Option<f64> {
     heading.to_lowercase().split(|c: char| !c.is_alphabetic()).find_map(unit_ms)
 }
 
-/// Parses `from,to,rtt` rows. One direction stands for both, and of repeated measurements the lower median counts.
-fn parse_pair_list(
-    rows: &[Row],
-    [from, to, rtt]: [usize; 3],
-    format: &NumberFormat,
-    sites_max: usize,
-    needs_all_pairs: bool,
-) -> Result<Topology, String> {
-    let (mut sites, mut lines, mut samples) = (Vec::<String>::new(), Vec::new(), BTreeMap::<_, Vec<f64>>::new());
-    for row in rows {
-        let cell = |column: usize| {
-            row.cells
-                .get(column)
-                .filter(|cell| !cell.is_empty())
-                .ok_or_else(|| format!("line {}: expected two sites and a round trip", row.line))
-        };
-        let pair = [cell(from)?, cell(to)?].map(|name| {
-            sites.iter().position(|site| eq_ignore_case(Some(site), name)).unwrap_or_else(|| {
-                sites.push(name.clone());
-                lines.push(row.line);
-                sites.len() - 1
-            })
-        });
-        if sites.len() > sites_max {
-            return Err(format!("line {} brings the table to more than {sites_max} sites, which is the simulation limit", row.line));
-        }
-        samples.entry(pair).or_default().push(format.parse_millis(cell(rtt)?).map_err(|reason| format!("line {}: {reason}", row.line))?);
+/// One direction stands for both, and of repeated measurements the lower median counts.
+fn build_topology(list: &PairList, format: &NumberFormat, sites_max: usize, needs_all_pairs: bool) -> Result<Topology, String> {
+    let mut sites = Vec::new();
+    let mut indexes = BTreeMap::new();
+    let mut index_of = |name: &String| {
+        *indexes.entry(name.to_lowercase()).or_insert_with(|| {
+            sites.push(name.clone());
+            sites.len() - 1
+        })
+    };
+    for site in &list.sites {
+        index_of(site);
     }
+
+    let mut samples = BTreeMap::<[usize; 2], Vec<f64>>::new();
+    for row in &list.rows {
+        if row.cells[..2].iter().any(String::is_empty) {
+            return Err(format!("line {}: expected two sites and a round trip", row.line));
+        }
+        let pair = [index_of(&row.cells[0]), index_of(&row.cells[1])];
+        if let Some((line, cell)) = filled_cell(row, 2) {
+            samples.entry(pair).or_default().push(format.parse_millis(cell).map_err(|reason| format!("line {line}: {reason}"))?);
+        }
+    }
+    if sites.len() > sites_max {
+        return Err(format!("it has {} sites, and the limit is {sites_max}", sites.len()));
+    }
+
     samples.values_mut().for_each(|samples| samples.sort_by(f64::total_cmp));
-    let round_trip_ms = |a: usize, b: usize| match samples.get(&[a, b]).or(samples.get(&[b, a])) {
-        Some(samples) => Ok(samples[(samples.len() - 1) / 2]),
-        None if a == b || !needs_all_pairs => Ok(0.0),
+    let round_trip = |a: usize, b: usize| match samples.get(&[a, b]).or(samples.get(&[b, a])) {
+        Some(samples) => Ok(Duration::from_nanos((samples[(samples.len() - 1) / 2] * 1e6).round() as u64)),
+        None if a == b || !needs_all_pairs => Ok(Duration::ZERO),
         None => Err(format!("the round trip between `{}` and `{}` is missing", sites[a], sites[b])),
     };
-    let row = |a: usize| {
-        let rtt_ms = (0..sites.len()).map(|b| round_trip_ms(a, b)).collect::<Result<_, _>>()?;
-        Ok(latency::Row { line: lines[a], site: sites[a].clone(), rtt_ms })
-    };
-    Topology::from_rows(sites.clone(), (0..sites.len()).map(row).collect::<Result<_, String>>()?)
-}
-
-/// Returns the index of the header row and of the site-name column, in which a later row repeats a site from the header.
-fn find_header(rows: &[Row]) -> (usize, usize) {
-    let first_rows = &rows[..rows.len().min(2 * HEADER_SEARCH_ROWS_MAX)];
-    let try_header_row = |row_index: usize| {
-        let column = |row: &Row| {
-            let repeats_header_site = |(column, name): (usize, &String)| {
-                let mut other_header_cells =
-                    first_rows[row_index].cells.iter().take(COLUMNS_MAX).enumerate().filter(|(other, _)| *other != column);
-                // Numeric site names are accepted only if the header is the first row.
-                let may_be_name = !name.is_empty() && (row_index == 0 || name.parse::<f64>().is_err());
-                may_be_name && other_header_cells.any(|(_, site)| eq_ignore_case(Some(name), site))
-            };
-            row.cells.iter().take(COLUMNS_MAX).enumerate().position(repeats_header_site)
-        };
-        first_rows[row_index + 1..].iter().find_map(column).map(|column| (row_index, column))
-    };
-    (0..first_rows.len().min(HEADER_SEARCH_ROWS_MAX)).find_map(try_header_row).unwrap_or((0, 0))
-}
-
-fn eq_ignore_case(name: Option<&String>, other: &str) -> bool {
-    name.is_some_and(|name| name.to_lowercase() == other.to_lowercase())
+    let rtt = (0..sites.len()).map(|a| (0..sites.len()).map(|b| round_trip(a, b)).collect()).collect::<Result<_, String>>()?;
+    Ok(Topology { sites, rtt })
 }
 
 /// The number format of a table.
@@ -319,7 +256,7 @@ impl NumberFormat {
             }
         };
         let millis = millis.map_err(not_a_number_error)?;
-        if millis.is_finite() && !(0.0..=RTT_MS_MAX).contains(&millis) {
+        if !(0.0..=RTT_MS_MAX).contains(&millis) {
             return Err(format!("the round trip `{cell}` is out of range: expected 0 to {RTT_MS_MAX} milliseconds"));
         }
         Ok(millis)
