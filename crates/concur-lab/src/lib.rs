@@ -54,7 +54,7 @@ pub use model::fault::Fault;
 pub use model::objective::objective_value;
 pub use model::parallel::Progress;
 pub use model::placements::{RankedCandidate, rank_candidates};
-pub use model::region_table::{REGIONS_MAX, RegionTable, add_topology, normalize_site_name};
+pub use model::region_table::{REGIONS_MAX, RegionTable, normalize_site_name};
 pub use model::search_space::{SearchSpace, score};
 pub use model::trial::{Conditions, Trial, build_load, run_trial};
 pub use output::commands::{ClusterCommands, NamespaceCommands};
@@ -74,6 +74,7 @@ pub use search::result::{Answer, BaselineGain, LatencySummary, Recommendation, R
 pub use search::spread::Spread;
 pub use search::steps::Search;
 pub use search::successive_halving::SearchError;
+pub use search::topology::add_topology;
 
 /// An example scenario: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

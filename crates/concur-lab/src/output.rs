@@ -8,5 +8,6 @@ pub(crate) mod report;
 pub(crate) mod requirements;
 pub(crate) mod search_result;
 pub(crate) mod suggestions;
+pub(crate) mod two_regions;
 pub(crate) mod verdict;
 pub(crate) mod warnings;

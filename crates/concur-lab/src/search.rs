@@ -18,4 +18,6 @@ pub(crate) mod rivals;
 pub(crate) mod spread;
 pub(crate) mod steps;
 pub(crate) mod successive_halving;
+pub(crate) mod topology;
+pub(crate) mod two_regions;
 pub(crate) mod volume;

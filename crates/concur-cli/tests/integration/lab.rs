@@ -121,8 +121,7 @@ fn verdict_has_a_row_for_every_namespace_and_wide_output_has_the_rest() {
 
 #[test]
 fn init_takes_the_verdicts_last_line() {
-    let either_region = "clients = { Japan = 1 }\nsystem = { node_list = true }\n\
-                         namespace = [{ name = 'orders', jurisdiction = 'JP', survive = 'either-region' }]";
+    let either_region = "clients = { Japan = 1 }\nnamespace = [{ name = 'orders', jurisdiction = 'JP' }]";
     let renamed_region = "clients = { 'San Francisco' = 1, oregon = 1 }";
     for scenario in [either_region, renamed_region] {
         let text = format!("{scenario}\nworkload = {{ clients = 2 }}\ncandidates = {{ replicas = 3, strategies = 'raft' }}");

@@ -5,9 +5,7 @@
 
 use crate::model::candidate::Candidate;
 use crate::model::closed_forms::{ClientRouting, QuorumShape, ReplicaRtts};
-use crate::model::search_space::{
-    DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, describe_quorums, needs_third_site, score, stated_regions_lost,
-};
+use crate::model::search_space::{DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, describe_quorums, score, stated_regions_lost};
 use crate::model::text::{format_latency, infeasible_error, join_list, to_ms};
 use concur::{Execution, Objective, Quorums, ValidationError};
 use concur_base::helpers::pluralise;
@@ -176,7 +174,7 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
         let problem = format!("{subject} has two voters in each of two regions, as `survive = \"either-region\"` requires");
         return infeasible_error("namespace", problem, "add a second region that its rule allows under `[candidates]`");
     }
-    if space.goals.regions_lost > stated_regions_lost(space.scenario) && space.region_groups.len() < 3 && needs_third_site(space.scenario) {
+    if space.goals.regions_lost > stated_regions_lost(space.scenario) && space.region_groups.len() < 3 && space.needs_third_site() {
         let problem =
             format!("{subject} survives the loss of a region, and `survive = \"either-region\"` needs that of `{DEFAULT_NAMESPACE}`");
         return infeasible_error("candidates", problem, "add a third site under `[candidates]`; one node there is enough");

@@ -5,7 +5,6 @@ use crate::model::client_places::nearest_hosts;
 use crate::model::text::{error_finding, join_list, limit_error, to_ms};
 use concur::{Finding, Link, RoundTripSource, RoundTrips, Scenario, ValidationError};
 use concur_regions::{canonical_name, places};
-use concur_simulator::latency::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use unicode_normalization::UnicodeNormalization;
@@ -127,31 +126,6 @@ impl RegionTable {
             round_trips: order.iter().map(|(_, a)| order.iter().map(|(_, b)| self.round_trips[*a][*b]).collect()).collect(),
         }
     }
-}
-
-/// Adds a table of round trips to a scenario, in place of its links between the same regions. The table's sites become regions of the
-/// scenario. Where the two directions differ, their mean counts. A zero stands for a direction that was not measured.
-pub fn add_topology(scenario: &mut Scenario, topology: &Topology) {
-    let fold = |name: &str| normalize_site_name(name).to_lowercase();
-    let spelling = |site: &String| {
-        let is_same = |name: &&String| canonical_name(name) == canonical_name(site) || fold(name) == fold(site);
-        scenario.region_names().find(is_same).unwrap_or(site).clone()
-    };
-    let names: Vec<String> = topology.sites.iter().map(spelling).collect();
-    let mut links = Vec::new();
-    for (a, from) in names.iter().enumerate() {
-        scenario.system.regions.entry(from.clone()).or_default();
-        for (b, to) in names.iter().enumerate().skip(a) {
-            let (outbound, inbound) = (topology.rtt[a][b], topology.rtt[b][a]);
-            let round_trip = if outbound.min(inbound).is_zero() { outbound.max(inbound) } else { (outbound + inbound) / 2 };
-            links.extend((!round_trip.is_zero()).then(|| Link { between: (from.clone(), to.clone()), round_trip }));
-        }
-    }
-    let table = RoundTrips::new(&links);
-    let is_in_table =
-        |link: &Link| table.between(&link.between.0, &link.between.1).is_some_and(|known| known.source == RoundTripSource::Configured);
-    scenario.system.links.retain(|link| !is_in_table(link));
-    scenario.system.links.extend(links);
 }
 
 /// Gives names that look the same one form: composed characters of normal width, single plain spaces, and no invisible marks.

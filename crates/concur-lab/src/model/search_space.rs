@@ -54,6 +54,8 @@ pub struct SearchSpace<'s> {
     pub(crate) domains: FailureDomains,
     /// Whether the namespace has two voters in each of two regions, and a tie-break between them.
     pub(crate) survives_either_region: bool,
+    /// The namespaces for which the search has chosen that, because their rules leave them two regions.
+    pub(crate) two_region_namespaces: Vec<String>,
     pub(crate) p99_max: Option<Duration>,
     /// How many of the `places` come from the scenario. A search appends others.
     pub(crate) named_count: usize,
@@ -137,6 +139,7 @@ impl<'s> SearchSpace<'s> {
             goals: scenario.system.goals,
             domains: concur_directory::FailureDomains::from(&scenario.system),
             survives_either_region: false,
+            two_region_namespaces: Vec::new(),
             p99_max: candidates.p99_max,
             named_count: region_table.names.len(),
             region_groups: Vec::new(),
@@ -162,7 +165,7 @@ impl<'s> SearchSpace<'s> {
             rtt_ms: region_table.round_trips.iter().map(|row| row.iter().copied().map(to_ms).collect()).collect(),
             places: region_table.clone(),
         };
-        space.goals.regions_lost = stated_regions_lost(scenario).max(usize::from(needs_third_site(scenario)));
+        space.goals.regions_lost = stated_regions_lost(scenario).max(usize::from(space.needs_third_site()));
         space.set_regions(if candidates.regions.is_empty() { all_regions } else { candidates.regions.iter().map(region_index).collect() });
         // A namespace that exists cannot change its order.
         let order = if crate::model::cluster_kind::is_deployed(&scenario.system) { Some(scenario.system.order) } else { candidates.order };
@@ -281,11 +284,6 @@ pub(crate) fn stated_regions_lost(scenario: &Scenario) -> usize {
     scenario.system.goals.regions_lost.max(usize::from(scenario.candidates.survive == Some(FailureDomain::Region)))
 }
 
-/// Whether a namespace of the scenario needs the directory and the primary namespace to survive the loss of a region.
-pub(crate) fn needs_third_site(scenario: &Scenario) -> bool {
-    scenario.system.namespaces.iter().any(|namespace| namespace.survive == concur_directory::Survival::EitherRegion)
-}
-
 /// A phrase such as "quorums by region".
 pub(crate) fn describe_quorums(quorums: Quorums) -> String {
     match quorums {
@@ -339,6 +337,13 @@ fn bandwidth_table(scenario: &Scenario, region_table: &RegionTable) -> Result<Ve
 }
 
 fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
+    let mut client_lists = std::iter::once(&scenario.clients).chain(scenario.namespaces.iter().map(|namespace| &namespace.clients));
+    if let Some(clients) = client_lists.find(|clients| !clients.is_empty() && clients.iter().all(|(_, weight)| *weight == 0.0)) {
+        let problem =
+            format!("no place has clients, because the weight of {} is 0", join_list(clients.iter().map(|(name, _)| name), "and"));
+        return Err(infeasible_error("clients", problem, "give at least one of them a weight above 0"));
+    }
+
     let workloads =
         std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
     let keys = workloads.clone().map(Workload::shared_keys).max().unwrap_or_default();

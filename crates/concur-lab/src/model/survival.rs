@@ -1,18 +1,21 @@
 //! The places whose loss a candidate survives, and the candidates of a namespace that survives either region.
 //!
-//! The lab never proposes `survive = "either-region"` as a candidate. A namespace that has the setting keeps it: the lab gives it two
-//! voters in each of two regions, and predicts its healthy latency. The tie-break after the loss of a region is not simulated.
+//! Such a namespace has two voters in each of two regions. The lab predicts its healthy latency, and does not simulate the tie-break.
 
 use crate::model::candidate::Candidate;
 use crate::model::client_places::{provider, public_regions};
 use crate::model::search_space::SearchSpace;
-use concur::{Quorums, System};
+use concur::{DecisionMaking, Quorums, System};
+use concur_base::ReplicaSet;
+use concur_directory::Survival;
 
 /// The voters of a namespace that survives either region.
 pub(crate) const EITHER_REGION_VOTERS: usize = 4;
-/// The shortest and the longest pause of a tie-break, in election timeouts. The directory grants it after three, or after five if the
-/// preferred region is lost. An election then begins within two more.
-pub(crate) const TIE_BREAK_ELECTIONS: [f64; 2] = [3.0, 7.0];
+
+/// Whether a cluster accepts a strategy for `survive = "either-region"`.
+pub(crate) fn supports_tie_break(strategy: &DecisionMaking) -> bool {
+    strategy.0.traits.has_leader && !strategy.0.has_own_quorums(ReplicaSet::first(EITHER_REGION_VOTERS))
+}
 
 impl SearchSpace<'_> {
     /// Allows only the candidates that a cluster accepts for `survive = "either-region"`. Call it before `set_regions`.
@@ -22,10 +25,16 @@ impl SearchSpace<'_> {
         self.stated_quorums = Some(Quorums::Majority);
         self.goals.regions_lost = 0;
 
-        self.strategies.retain(|strategy| strategy.0.traits.has_leader);
+        self.strategies.retain(supports_tie_break);
         if self.strategies.is_empty() {
             self.strategies.push(System::default().decision_making);
         }
+    }
+
+    /// Whether some namespace needs the directory and the primary namespace to survive the loss of a region.
+    pub(crate) fn needs_third_site(&self) -> bool {
+        let is_stated = self.scenario.system.namespaces.iter().any(|namespace| namespace.survive == Survival::EitherRegion);
+        is_stated || !self.two_region_namespaces.is_empty()
     }
 
     /// The two regions of these voters, if each has two.

@@ -13,7 +13,7 @@ use crate::search::namespaces::allows_region;
 use crate::search::recommended_survival::{recommended_survival, unnamed_zones_note};
 use crate::search::result::Recommendation;
 use concur::directory::Survival;
-use concur::{Api, Design, Level, Member, Namespace, NamespaceKind, Network, PeerManagement, Scenario, System};
+use concur::{Api, Design, Level, Member, Namespace, NamespaceKind, Network, PeerManagement, RoundTrips, Scenario, System};
 use std::collections::BTreeMap;
 
 /// The first port that is tried for a namespace that etcd's clients use, if it is not the primary one.
@@ -193,7 +193,8 @@ fn as_node_list(stated: &System, recommended: &System) -> System {
 fn keep_deployed_nodes(system: &mut System, stated: &System) {
     system.data_dir.clone_from(&stated.data_dir);
     system.etcd_namespace.clone_from(&stated.etcd_namespace);
-    system.links.clone_from(&stated.links);
+    let known_to_nodes = RoundTrips::new(&stated.links);
+    system.links.retain(|link| stated.links.contains(link) || known_to_nodes.between(&link.between.0, &link.between.1).is_none());
     if primary_name(stated) != DEFAULT_NAMESPACE {
         // The recommended sizes suit only the recommended voters, which no key can give to `default`.
         system.quorums = stated.quorums;

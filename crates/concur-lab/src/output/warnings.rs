@@ -3,7 +3,7 @@
 use crate::model::client_places::familiar_name;
 use crate::model::placements::EITHER_REGION_ADVICE;
 use crate::model::placements::rank_candidates;
-use crate::model::search_space::{SearchSpace, needs_third_site};
+use crate::model::search_space::SearchSpace;
 use crate::model::subjects::SUBJECT;
 use crate::model::text::{format_latency, to_ms};
 use crate::output::verdict::table::stops_with_a_region;
@@ -11,13 +11,13 @@ use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
 use crate::search::curve::Metric;
 use crate::search::layout::{combined_load_warning, headroom_warning};
-use crate::search::namespaces::has_listed_regions;
+use crate::search::namespaces::{has_listed_regions, has_rule};
 use crate::search::neighbours::{NEIGHBOURHOOD_KM, partition};
 use crate::search::recommended_survival::unmet_survival_warning;
 use crate::search::result::Recommendation;
 use crate::search::spread::spread_sentence;
 use crate::search::steps::keeps_regions;
-use concur::{Api, Candidates, Namespace, Quorums, RoundTripSource, RoundTrips, Scenario, System};
+use concur::{Api, Candidates, Quorums, RoundTripSource, RoundTrips, Scenario, System};
 use concur_base::helpers::pluralise;
 use concur_regions::CloudRegion;
 use std::collections::BTreeMap;
@@ -113,9 +113,6 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
             cause_and_remedy(space, result)
         ));
     }
-    if space.survives_either_region {
-        warnings.push(format!("Only cluster.toml lets {SUBJECT} survive either region, because system.toml cannot have `survive`."));
-    }
     for lost_regions in space
         .losses
         .iter()
@@ -204,18 +201,15 @@ fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String
 
 /// The clients' country, if it has two regions and no namespace says yet where its data must lie.
 fn unprotected_country(space: &SearchSpace<'_>) -> Option<&'static str> {
-    let has_rule = |namespace: &Namespace| !namespace.jurisdiction.is_empty() || !namespace.regions.is_empty();
-    let is_decided = needs_third_site(space.scenario) || space.scenario.system.namespaces.iter().any(has_rule);
+    let is_decided = space.needs_third_site() || space.scenario.system.namespaces.iter().any(has_rule);
     space.country_with_two_regions().filter(|_| !is_decided)
 }
 
 /// How to survive the loss of a region within a country that has only two.
 fn domestic_advice(country: &str) -> String {
     format!(
-        "To keep data in {country} and survive the loss of either of its two regions, put it into a `[[namespace]]` with a `name`, \
-         `jurisdiction = \"{country}\"` and `survive = \"either-region\"`, and write `node_list = true` under `[system]`. Do that in a \
-         scenario file with `[clients]`, and not in the lab's output. The lab then plans two nodes in each region, and one at a third site \
-         that holds none of its data."
+        "To keep data in {country} and survive the loss of either of its two regions, put it into a `[[namespace]]` with a `name` and \
+         `jurisdiction = \"{country}\"`. Do that in a scenario file with `[clients]`, and not in the lab's output."
     )
 }
 

@@ -46,7 +46,7 @@ pub struct Comparison<'s> {
     pub(crate) with_other_regions: Option<(SearchSpace<'s>, CandidateResult)>,
     /// The simplest candidate without its observers, if it has some and needs none.
     pub(crate) without_observers: Option<(SearchSpace<'s>, CandidateResult)>,
-    /// The keyspace of each namespace whose load needs one, with a single route.
+    /// The keyspace of each namespace whose load needs one, with only that namespace's route.
     pub(crate) sized_keyspaces: Vec<concur::Keyspace>,
     /// The region of each node of the cluster, if there are such keyspaces.
     pub(crate) keyspace_nodes: Vec<usize>,

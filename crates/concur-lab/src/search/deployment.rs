@@ -4,9 +4,9 @@ use crate::model::candidate::Candidate;
 use crate::model::placements::RankedCandidate;
 use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::search::candidate_result::CandidateResult;
-use crate::search::namespaces::{Assignment, assign_namespaces, etcd_namespace, node_regions};
+use crate::search::namespaces::{Assignment, assign_namespaces, cluster_regions, etcd_namespace, node_regions};
 use concur::directory::Survival;
-use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
+use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, RoundTrips, Scenario, System, Timeouts};
 use concur_base::helpers::fnv1a;
 use concur_regions::canonical_name;
 use std::path::PathBuf;
@@ -58,16 +58,20 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
     }
     let other_groups = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
     let groups: Vec<_> = std::iter::once((space, default_candidate)).chain(other_groups).collect();
-    let cluster_space = SearchSpace { cluster_diameter: space.places.diameter(&nodes), ..space.clone() };
+    let sites = cluster_regions(space, default_candidate, assignments);
+    let cluster_space = SearchSpace { cluster_diameter: space.places.diameter(&sites), ..space.clone() };
     let election = cluster_space.election_timeout(default_candidate);
     let heartbeat = groups.iter().map(|(space, candidate)| space.heartbeat_interval(candidate, election)).max().unwrap_or_default();
     system.timeouts = Timeouts { heartbeat, election, request: cluster_space.request_timeout(default_candidate), ..system.timeouts };
     for &region in &nodes {
         system.regions.entry(names[region].clone()).or_default();
     }
-    // Estimates are not written as links, so that they stay marked as estimates.
+    // The catalog's estimates are not written as links, so that they stay marked as estimates. Nodes cannot estimate those of cities.
+    let known_to_nodes = RoundTrips::new(&space.scenario.system.links);
     for (a, b, source) in space.places.sources(&space.scenario.system.links) {
-        if a < b && nodes.contains(&a) && nodes.contains(&b) && matches!(source, RoundTripSource::Measured { .. }) {
+        let is_measured = nodes.contains(&a) && nodes.contains(&b) && matches!(source, RoundTripSource::Measured { .. });
+        let is_unknown = sites.contains(&a) && sites.contains(&b) && known_to_nodes.between(&names[a], &names[b]).is_none();
+        if a < b && (is_measured || is_unknown) {
             system.links.push(Link { between: (names[a].clone(), names[b].clone()), round_trip: space.places.round_trips[a][b] });
         }
     }

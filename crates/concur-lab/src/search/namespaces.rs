@@ -7,9 +7,7 @@ use crate::model::candidate::Candidate;
 use crate::model::cluster_kind::is_deployed;
 use crate::model::observers::OBSERVERS_MAX;
 use crate::model::placements::{RankedCandidate, explain_infeasible, rank_candidates};
-use crate::model::search_space::{
-    DEFAULT_NAMESPACE, SearchSpace, client_shares, needs_third_site, shared_key_conflict_rate, stated_regions_lost,
-};
+use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace, client_shares, shared_key_conflict_rate, stated_regions_lost};
 use crate::model::text::{error_finding, infeasible_error, join_list, limit_error};
 use crate::model::volume_choice::VolumeChoice;
 use crate::search::candidate_result::{CandidateResult, MODEL_ERROR};
@@ -30,8 +28,12 @@ pub(crate) struct Assignment<'s> {
 /// Whether a namespace has a residency rule, clients, quorum sizes or a tie-break of its own. The search fails unless it meets the constraints.
 pub(crate) fn is_constrained(scenario: &Scenario, namespace: &Namespace) -> bool {
     let has_own_clients = namespace_scenario(scenario, namespace).is_some_and(|own_scenario| !own_scenario.clients.is_empty());
-    let has_rule = !namespace.jurisdiction.is_empty() || !namespace.regions.is_empty();
-    has_rule || has_own_clients || has_own_sizes(namespace) || namespace.survive == Survival::EitherRegion
+    has_rule(namespace) || has_own_clients || has_own_sizes(namespace) || namespace.survive == Survival::EitherRegion
+}
+
+/// Whether a namespace has a residency rule.
+pub(crate) fn has_rule(namespace: &Namespace) -> bool {
+    !namespace.jurisdiction.is_empty() || !namespace.regions.is_empty()
 }
 
 /// Whether a namespace's rule lists its regions, and so admits no other.
@@ -122,7 +124,14 @@ pub(crate) fn node_regions(space: &SearchSpace<'_>, default_candidate: &Candidat
     (0..space.places.names.len()).flat_map(|region| std::iter::repeat_n(region, node_count(region))).collect()
 }
 
-/// The same with the node sets of keyspaces. Each keyspace fills its nodes, so those of several add up.
+/// The same with the nodes of a running cluster, which keeps those that no namespace needs.
+pub(crate) fn cluster_regions(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> Vec<usize> {
+    let system = &space.scenario.system;
+    let kept_nodes = system.members.iter().filter(|_| is_deployed(system)).filter_map(|member| space.places.find(&member.region));
+    node_regions(space, default_candidate, assignments).into_iter().chain(kept_nodes).collect()
+}
+
+/// The [`node_regions`] with the node sets of keyspaces. Each keyspace fills its nodes, so those of several add up.
 pub(crate) fn sized_node_regions(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> Vec<usize> {
     let others = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
     let sharded = others.chain([(space, default_candidate)]).filter(|(space, _)| space.is_sharded());
@@ -223,11 +232,11 @@ pub(crate) fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Name
     if has_own_sizes(namespace) {
         space.counts = vec![scenario.system.namespace_quorums(namespace).voters.len()];
     }
-    if needs_third_site(scenario) {
+    if space.needs_third_site() {
         // The tie-break adds a goal only to the default namespace.
         space.goals.regions_lost = stated_regions_lost(scenario);
     }
-    if namespace.survive == Survival::EitherRegion {
+    if namespace.survive == Survival::EitherRegion || (has_rule(namespace) && space.two_region_namespaces.contains(&namespace.name)) {
         space.require_either_region();
     }
     if workload.is_none() {

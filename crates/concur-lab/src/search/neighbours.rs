@@ -62,7 +62,7 @@ impl SearchSpace<'_> {
     }
 
     /// The other zones of regions with named zones, and the other regions of the provider that has most of the named ones.
-    fn neighbours(&self) -> Vec<String> {
+    pub(super) fn neighbours(&self) -> Vec<String> {
         let scenario = self.scenario;
         let mut taken: Vec<&CloudRegion> = self.regions.iter().filter_map(|&region| self.places.cloud_region(region)).collect();
         let popularity = |region: &&CloudRegion| taken.iter().filter(|other| partition(other) == partition(region)).count();

@@ -11,7 +11,7 @@ use concur_directory::Survival;
 pub(crate) fn recommended_survival(stated: &System, recommendation: &Recommendation) -> Survival {
     let is_subject = |namespace: &&Namespace| namespace.name == recommendation.namespace;
     let stated_survival = stated.namespaces.iter().find(is_subject).map(|namespace| namespace.survive);
-    if stated_survival == Some(Survival::EitherRegion) {
+    if recommendation.survives_either_region {
         return Survival::EitherRegion;
     }
     // The cluster judges by majorities, so the strategy's own quorums must survive too.

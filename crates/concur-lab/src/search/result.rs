@@ -83,6 +83,8 @@ pub struct Recommendation {
     pub serves_etcd_api: bool,
     /// The regions whose loss alone stops the namespace.
     pub critical_regions: Vec<String>,
+    /// Whether it has two voters in each of two regions, with `survive = "either-region"`.
+    pub survives_either_region: bool,
     /// The jurisdiction in which all replicas lie.
     pub jurisdiction: Option<String>,
     /// The mean latency in ms that the jurisdiction adds.
@@ -265,6 +267,7 @@ impl Recommendation {
             order: order_name(candidate.order),
             serves_etcd_api: space.namespace == etcd_namespace,
             critical_regions: space.critical_places(candidate).into_iter().map(name).collect(),
+            survives_either_region: space.survives_either_region,
             jurisdiction: Some(space.jurisdiction.clone()).filter(|jurisdiction| !jurisdiction.is_empty()),
             jurisdiction_cost_ms: None,
             writes: summary(false, None),

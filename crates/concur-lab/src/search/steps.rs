@@ -11,7 +11,7 @@ use crate::search::comparison::Comparison;
 use crate::search::curve::{RUNS_PER_STRATEGY, contenders_within_budget};
 use crate::search::layout::{check_combined_load, overload_finding};
 use crate::search::namespaces::{
-    Assignment, assign_namespaces, check_feasible, has_own_workload, is_constrained, node_regions, restrict_to_nodes,
+    Assignment, assign_namespaces, check_feasible, cluster_regions, has_own_workload, is_constrained, restrict_to_nodes,
 };
 use crate::search::successive_halving::{ALTERNATIVE_ROUNDS, Runner, SearchError};
 use concur::{Objective, Quorums, Scenario, ValidationError};
@@ -59,6 +59,7 @@ impl<'s> Search<'s> {
     /// Fails like [`SearchSpace::new`].
     pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
         let mut space = SearchSpace::new(scenario)?;
+        space.choose_two_region_namespaces();
         add_replica_counts(&mut space);
         Ok(Self { space, runner: Runner::new(), crossovers: true, ranking: None })
     }
@@ -301,7 +302,7 @@ impl<'s> Ranking<'s> {
             };
             Ok(results.swap_remove(0))
         })?;
-        space.cluster_diameter = space.places.diameter(&node_regions(&space, &results[0].ranked.candidate, &assignments));
+        space.cluster_diameter = space.places.diameter(&cluster_regions(&space, &results[0].ranked.candidate, &assignments));
         assignments.iter_mut().for_each(|assignment| assignment.space.cluster_diameter = space.cluster_diameter);
         Ok(Selection { ranking: Self { space, candidates, evaluated_count }, results, baseline, assignments })
     }

@@ -21,7 +21,9 @@ static SHOP: LazyLock<SearchResult> = LazyLock::new(|| search(&format!("{CLIENTS
 /// The shards as the planner places them, and the region of each node.
 fn planned_shards(result: &SearchResult, keyspace: &SizedKeyspace) -> (Vec<NamespaceView>, BTreeMap<String, String>) {
     let view = Observed::of(&System::from_toml(&result.cluster_toml).unwrap()).unwrap().view;
-    let shards = view.namespaces.into_iter().filter(|shard| shard.keyspace.as_ref() == Some(&keyspace.name)).collect();
+    let routes = &view.keyspaces.iter().find(|other| other.name == keyspace.name).unwrap().routes;
+    let route = routes.iter().find(|route| route.prefix == keyspace.prefix.as_bytes()).unwrap();
+    let shards = view.namespaces.into_iter().filter(|shard| route.shards.contains(&shard.name)).collect();
     (shards, view.nodes.into_iter().map(|node| (node.name, node.region)).collect())
 }
 
@@ -157,8 +159,8 @@ fn namespaces_with_their_own_clients_divide_the_rate() {
         )
     };
     let result = search(&scenario("4000"));
-    let rates = Vec::from_iter(result.keyspaces.iter().map(|keyspace| (keyspace.name.as_str(), keyspace.rate)));
-    assert_eq!(rates, [("eu-sharded", 2000.0), ("us-sharded", 2000.0)]);
+    let rates = Vec::from_iter(result.keyspaces.iter().map(|keyspace| (keyspace.prefix.as_str(), keyspace.rate)));
+    assert_eq!(rates, [("eu/", 2000.0), ("us/", 2000.0)]);
     for keyspace in &result.keyspaces {
         assert!(planned_shares(&result, keyspace).values().all(|share| *share <= keyspace.busiest_share + 1e-9), "{keyspace:?}");
     }

@@ -21,5 +21,7 @@ mod read_levels;
 mod reports;
 mod settings;
 mod survival;
+mod topologies;
+mod two_regions;
 mod verdict_table;
 mod verdicts;

@@ -22,7 +22,7 @@ fn survival_of(result: &SearchResult, name: &str) -> Survival {
 
 #[test]
 fn verdict_for_two_regions_names_the_setting_and_the_third_site() {
-    for result in [search_widely(&format!("clients.tokyo = 1\n{RAFT}{JAPAN}")), search(&format!("{TWO_DATA_CENTRES}{RAFT}"))] {
+    for result in [search(&format!("clients = {{ tokyo = 1, osaka = 1 }}\n{RAFT}{JAPAN}")), search(&format!("{TWO_DATA_CENTRES}{RAFT}"))] {
         assert_verdict_contains(&result, SETTING);
         assert_verdict_contains(&result, "one at a third site");
         assert_verdict_contains(&result, "`node_list = true` under `[system]`");
@@ -31,7 +31,7 @@ fn verdict_for_two_regions_names_the_setting_and_the_third_site() {
 
 #[test]
 fn stated_survival_is_kept_or_leads_the_warnings() {
-    let unmet = search_widely(&format!("{NODE_LIST}clients = {{ tokyo = 3, osaka = 1 }}\n{RAFT}{JAPAN}survive = 'region'"));
+    let unmet = search(&format!("{NODE_LIST}clients = {{ tokyo = 3, osaka = 1 }}\n{RAFT}{JAPAN}survive = 'region'"));
     let warning = &unmet.warnings[0];
     assert!(warning.starts_with("`orders` does not get its `survive = \"region\"`") && warning.contains(SETTING), "{warning}");
 
@@ -43,7 +43,7 @@ fn stated_survival_is_kept_or_leads_the_warnings() {
 
 #[test]
 fn refusal_for_two_regions_names_the_setting_and_the_third_site() {
-    let japan = format!("clients = {{ tokyo = 1, osaka = 1, seoul = 1 }}\n{RAFT}survive = 'region'\n{JAPAN}");
+    let japan = format!("clients = {{ tokyo = 1, osaka = 1 }}\n{RAFT}survive = 'region'\n{JAPAN}");
     for text in [japan, format!("{TWO_DATA_CENTRES}{RAFT}survive = 'region'")] {
         let message = rejection(&text);
         assert!(message.contains(SETTING) && message.contains("one at a third site"), "{message}");
@@ -60,7 +60,7 @@ fn either_region_is_kept_and_its_writes_cross_between_the_regions() {
     assert_eq!(orders.regions, ["tokyo", "tokyo", "osaka", "osaka"]);
     assert!(orders.critical_regions.is_empty() && !result.verdict.concat().contains("stops `orders`"), "{:#?}", result.verdict);
 
-    assert_eq!(result.table.rows[1][6], "3 s to 7 s");
+    assert_eq!(result.table.rows[1][6], "3 s to 7 s\n(estimate)");
 
     let round_trip = concur::RoundTrips::new(&[]).between("tokyo", "osaka").unwrap().time;
     assert!(orders.writes.unwrap().median_ms >= round_trip.as_secs_f64() * 1e3);

@@ -152,25 +152,15 @@ fn suggested_third_region_is_named_like_the_others() {
 }
 
 #[test]
-fn country_with_a_rule_gets_its_cloud_regions_and_the_setting() {
-    let result =
-        search_widely(&format!("clients = {{ Japan = 1 }}\n{RAFT}{FEW_CLIENTS}namespace = [{{ name = 'a', jurisdiction = 'JP' }}]"));
-    assert_said_once(&result.warnings, "`survive = \"either-region\"`");
-}
-
-#[test]
 fn users_in_japan_are_told_settings_that_keep_their_data_there() {
-    const SETTINGS: [&str; 3] = ["jurisdiction = \"JP\"", "survive = \"either-region\"", "node_list = true"];
-    let [jurisdiction, survive, node_list] = SETTINGS;
+    let jurisdiction = "jurisdiction = \"JP\"";
 
     for (clients, goal) in [("Japan = 1", ""), ("Japan = 1", "survive = 'region'"), ("tokyo = 2, osaka = 1", "")] {
         let text = format!("clients = {{ {clients} }}\n{FEW_CLIENTS}[candidates]\nstrategies = 'raft'\nreplicas = 3\n{goal}\n");
         let first = search_widely(&text);
-        for setting in SETTINGS {
-            assert_said_once(&first.warnings, &format!("`{setting}`"));
-        }
+        assert_said_once(&first.warnings, &format!("`{jurisdiction}`"));
 
-        let second = search_widely(&format!("{text}[system]\n{node_list}\n[[namespace]]\nname = 'orders'\n{jurisdiction}\n{survive}"));
+        let second = search_widely(&format!("{text}[[namespace]]\nname = 'orders'\n{jurisdiction}"));
         let placement = deploy(&second).namespace("orders").unwrap().spec.placement.clone();
         assert!(matches!(placement, Placement::Planned { survive: Survival::EitherRegion, .. }), "{clients}: {placement}");
         let regions = BTreeSet::from_iter(second.recommendations[1].regions.iter().map(|region| region.to_lowercase()));

@@ -7,7 +7,6 @@ use crate::model::cluster_kind::primary_name;
 use crate::model::objective::{format_objective, objective_value};
 use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::model::subjects::SUBJECT;
-use crate::model::survival::TIE_BREAK_ELECTIONS;
 use crate::model::text::{format_dollars, format_latency, join_list};
 use crate::model::trial::has_shortened_election;
 use crate::output::requirements::Requirements;
@@ -39,8 +38,9 @@ impl Comparison<'_> {
             // The simulated latencies are those of the shards.
             row[LATENCY_COLUMNS].fill("no load".into());
             let mut keyspace_row = self.table_row(space, result, self.sized_keyspaces[index].routes.first());
-            let SizedKeyspace { name, shards, node_count, .. } = &keyspaces[index];
-            keyspace_row[0] = format!("{name}§\n{shards} shards\n{node_count} nodes");
+            let SizedKeyspace { name, prefix, shards, node_count, .. } = &keyspaces[index];
+            let route = if prefix.is_empty() { String::new() } else { format!("\nroute {prefix}") };
+            keyspace_row[0] = format!("{name}§{route}\n{shards} shards\n{node_count} nodes");
             rows.extend([row, keyspace_row]);
         }
 
@@ -102,10 +102,7 @@ impl Comparison<'_> {
             None => EMPTY_CELL.into(),
         };
         let pause = match self.write_pause_ms(space, result) {
-            _ if space.survives_either_region => {
-                let [shortest, longest] = TIE_BREAK_ELECTIONS.map(|count| format_latency(count * self.timeouts().election_ms));
-                format!("{shortest} to {longest}")
-            }
+            _ if space.survives_either_region => self.takeover_pause_cell(space, &result.ranked.candidate),
             _ if has_shortened_election(space, &result.ranked.candidate) => "not simulated".into(),
             Some(0.0) => "none".into(),
             Some(f64::INFINITY) => "no recovery".into(),
@@ -140,6 +137,7 @@ impl Comparison<'_> {
             let has_further_observers = self.deployed_observers(&recommendation).len() > recommendation.observers.len();
             has_further_observers.then(|| format!("Every node holds {SUBJECT}, so keep regulated data in a namespace with a rule."))
         }));
+        notes.extend(self.third_site_notes());
         notes.extend(self.etcd_namespace_note());
 
         let requirements = Requirements::of(self.space.scenario);

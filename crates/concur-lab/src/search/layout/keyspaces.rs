@@ -1,12 +1,12 @@
 //! Turns the sized loads into keyspaces of the node list, and checks their placement with the planner behind `concur apply`.
 
 use super::sizing::{refusal, too_many_nodes};
-use crate::model::search_space::SearchSpace;
+use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::model::text::{format_approximate, join_list};
 use crate::search::candidate_result::CandidateResult;
 use crate::search::comparison::Comparison;
 use crate::search::deployment::{new_member, preferred_leader_regions};
-use crate::search::namespaces::{allows_region, sized_node_regions};
+use crate::search::namespaces::{allows_region, has_rule, sized_node_regions};
 use crate::search::recommended_survival::recommended_survival;
 use crate::search::result::Recommendation;
 use crate::search::successive_halving::SearchError;
@@ -14,18 +14,22 @@ use concur::apply::Observed;
 use concur::{Api, Keyspace, Level, Member, NodeList, Route, System};
 use concur_base::helpers::fnv1a;
 use concur_directory::KEYSPACE_NAME_CHARS_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's load is a sum of fractions, which may exceed a whole by a rounding error.
 const ROUNDING_ERROR: f64 = 1e-9;
+/// The keyspace of data that residency rules divide.
+const SHARED_KEYSPACE: &str = "sharded";
 
-/// A keyspace that takes a load which one namespace cannot carry. Each shard has the strategy and the regions of that namespace's
-/// [`Recommendation`], whose latencies and cost are those of the keyspace under this load.
+/// A keyspace's route that takes a load which one namespace cannot carry. Each shard has the strategy and the regions of that namespace's
+/// [`Recommendation`], whose latencies and cost are those of the route under this load.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct SizedKeyspace {
-    /// The name by which clients select it.
+    /// The name by which clients select the keyspace. Namespaces with residency rules share one.
     pub name: String,
+    /// The prefix of the route's keys. It is empty if the route has the keyspace to itself.
+    pub prefix: String,
     /// The namespace whose load it takes.
     pub namespace: String,
     /// The number of its shards.
@@ -52,6 +56,7 @@ impl<'s> Comparison<'s> {
     pub fn keyspaces(&self) -> Vec<SizedKeyspace> {
         let describe = |((space, result), keyspace): ((&SearchSpace<'_>, &CandidateResult), &Keyspace)| SizedKeyspace {
             name: keyspace.name.clone(),
+            prefix: keyspace.routes[0].prefix.clone(),
             namespace: space.namespace.clone(),
             shards: keyspace.routes[0].shards,
             node_count: space.node_sets * result.ranked.candidate.replicas.len(),
@@ -65,8 +70,9 @@ impl<'s> Comparison<'s> {
     pub(crate) fn keyspace_note(&self) -> Option<String> {
         let keyspaces = self.keyspaces();
         let instruction = |keyspace: &SizedKeyspace| {
-            let SizedKeyspace { name, namespace, rate, .. } = keyspace;
-            format!("the {} operations a second of `{namespace}` to the keyspace `{name}`", format_approximate(*rate))
+            let SizedKeyspace { name, prefix, namespace, rate, .. } = keyspace;
+            let keys = if prefix.is_empty() { String::new() } else { format!("the keys under `{prefix}` in ") };
+            format!("the {} operations a second of `{namespace}` to {keys}the keyspace `{name}`", format_approximate(*rate))
         };
         let instructions = join_list(keyspaces.iter().map(instruction), "and");
         Some(format!(
@@ -87,7 +93,7 @@ impl<'s> Comparison<'s> {
     pub(crate) fn etcd_keyspace_warning(&self) -> Option<String> {
         let has_etcd_clients = |space: &SearchSpace<'_>| space.workload.api.or(space.scenario.workload.api) == Some(Api::Etcd);
         let groups = self.sharded_groups().into_iter().filter(|(space, _)| has_etcd_clients(space));
-        let names = join_list(groups.map(|(space, _)| format!("`{}`", keyspace_name(space))), "or");
+        let names = join_list(BTreeSet::from_iter(groups.map(|(space, _)| format!("`{}`", route_address(space).0))), "or");
         (!names.is_empty()).then(|| {
             format!(
                 "Unchanged etcd clients cannot use {names}, and would overload one namespace. Move them to Concur's library for Rust, \
@@ -113,7 +119,7 @@ impl<'s> Comparison<'s> {
                 Placement::Elsewhere(index) => {
                     let (space, result) = self.sharded_groups()[index];
                     let regions = region_names(space, result);
-                    let is_rule_stated = stated_routes(space).into_iter().flatten().any(has_rule);
+                    let is_rule_stated = stated_route(space).is_some_and(route_has_rule);
                     let Keyspace { name, routes, .. } = &mut self.sized_keyspaces[index];
                     let problem = format!("the cluster would not place the voters of `{name}` as the lab has simulated them");
                     if is_rule_stated && routes[0].regions.len() != regions.len() {
@@ -143,9 +149,14 @@ impl<'s> Comparison<'s> {
             return;
         }
         for keyspace in &self.sized_keyspaces {
-            match system.keyspaces.iter_mut().find(|stated| stated.name == keyspace.name) {
-                Some(stated) => stated.clone_from(keyspace),
-                None => system.keyspaces.push(keyspace.clone()),
+            let Some(listed) = system.keyspaces.iter_mut().find(|listed| listed.name == keyspace.name) else {
+                system.keyspaces.push(keyspace.clone());
+                continue;
+            };
+            let route = &keyspace.routes[0];
+            match listed.routes.iter_mut().find(|stated| stated.prefix == route.prefix) {
+                Some(stated) => stated.clone_from(route),
+                None => listed.routes.push(route.clone()),
             }
         }
 
@@ -189,7 +200,9 @@ impl<'s> Comparison<'s> {
         // 1 is the load for which a node was sized.
         let mut node_loads = BTreeMap::<&String, f64>::new();
         for (index, ((space, result), keyspace)) in self.sharded_groups().into_iter().zip(&self.sized_keyspaces).enumerate() {
-            for shard in observed.view.namespaces.iter().filter(|shard| shard.keyspace.as_ref() == Some(&keyspace.name)) {
+            let routes = observed.view.keyspaces.iter().filter(|view| view.name == keyspace.name).flat_map(|view| &view.routes);
+            let shard_names = routes.filter(|route| route.prefix == keyspace.routes[0].prefix.as_bytes()).flat_map(|route| &route.shards);
+            for shard in shard_names.filter_map(|name| observed.view.namespace(name)) {
                 let mut regions: Vec<usize> = shard.voters.iter().filter_map(region_of).collect();
                 regions.sort_unstable();
                 if regions != result.ranked.candidate.replicas {
@@ -206,28 +219,27 @@ impl<'s> Comparison<'s> {
     }
 }
 
-/// A keyspace with one route for all keys. If an earlier verdict has put it into the scenario, it keeps its shards, its rule and its other settings.
+/// A keyspace with only this namespace's route. If the scenario has that route, it keeps its shards, its rule and its other settings.
 fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<Keyspace, SearchError> {
     let stated = &space.scenario.system;
     let candidate = &result.ranked.candidate;
-    let mut keyspace = Keyspace::new(keyspace_name(space));
-    let name = &keyspace.name;
+    let (name, prefix) = route_address(space);
 
     let namespace = stated.namespaces.iter().find(|namespace| namespace.name == space.namespace);
     let is_allowed = |region: &String| namespace.is_none_or(|namespace| allows_region(stated, namespace, region));
     let is_same_data = |route: &Route| {
         let has_same_jurisdiction = route.jurisdiction.is_empty() || route.jurisdiction == space.jurisdiction;
-        route.prefix.is_empty() && has_same_jurisdiction && route.regions.iter().all(is_allowed)
+        route.prefix == prefix && has_same_jurisdiction && route.regions.iter().all(is_allowed)
     };
-    let mut route = match stated_routes(space) {
+    let mut route = match stated_route(space) {
         // With one shard for each node, the same keyspace can later spread over as many times the nodes as a shard has voters.
-        None => Route::new("", (space.node_sets * candidate.replicas.len()) as u32),
-        Some([route]) if is_same_data(route) => route.clone(),
+        None => Route::new(&prefix, (space.node_sets * candidate.replicas.len()) as u32),
+        Some(route) if is_same_data(route) => route.clone(),
         Some(_) => {
             let problem = format!("`{}` needs a keyspace, and the file's `{name}` has other routes or another rule", space.namespace);
             return Err(refusal(
                 &problem,
-                "the lab sizes one route for all keys, within the namespace's rule",
+                "the lab sizes one route for each namespace, within the namespace's rule",
                 "leave that keyspace out of the scenario",
             ));
         }
@@ -241,7 +253,7 @@ fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<K
     route.decision_making = Some(candidate.strategy);
     route.replicas = Some(candidate.replicas.len() as u32);
     route.survive = recommended_survival(stated, &Recommendation::new(space, result, ""));
-    if !has_rule(&route) {
+    if !route_has_rule(&route) {
         route.jurisdiction.clone_from(&space.jurisdiction);
         route.regions = if space.jurisdiction.is_empty() { region_names(space, result) } else { Vec::new() };
     }
@@ -251,12 +263,31 @@ fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<K
         return Err(refusal(&problem, "a `lead` with that name would put every shard on that node", "give the node another name"));
     }
     route.reads = route.reads.or(Some(space.workload.read_level()).filter(|level| *level != Level::Strong));
+
+    let mut keyspace = Keyspace::new(name);
     keyspace.routes.push(route);
     Ok(keyspace)
 }
 
-/// The name of a namespace's keyspace. A hash replaces the end of a name that would be too long.
-fn keyspace_name(space: &SearchSpace<'_>) -> String {
+/// The keyspace and the prefix of a namespace's route. Once a namespace with a rule has its own load, all namespaces with rules share one
+/// keyspace with `default`, so that a client needs one name, and a transaction can span jurisdictions.
+fn route_address(space: &SearchSpace<'_>) -> (String, String) {
+    let scenario = space.scenario;
+    let own_name = own_keyspace_name(space);
+    let has_rule_for = |name: &String| scenario.system.namespaces.iter().any(|namespace| namespace.name == *name && has_rule(namespace));
+
+    let is_divided = scenario.namespaces.iter().any(|own_scenario| has_rule_for(&own_scenario.name));
+    let is_part = space.namespace == DEFAULT_NAMESPACE || has_rule_for(&space.namespace);
+    let has_own_keyspace = scenario.system.keyspaces.iter().any(|keyspace| keyspace.name == own_name);
+    if is_divided && is_part && !has_own_keyspace {
+        (SHARED_KEYSPACE.into(), format!("{}/", space.namespace))
+    } else {
+        (own_name, String::new())
+    }
+}
+
+/// The name of a keyspace for one namespace alone. A hash replaces the end of a name that would be too long.
+fn own_keyspace_name(space: &SearchSpace<'_>) -> String {
     let name = format!("{}-sharded", space.namespace);
     if name.len() <= KEYSPACE_NAME_CHARS_MAX {
         return name;
@@ -265,19 +296,20 @@ fn keyspace_name(space: &SearchSpace<'_>) -> String {
     String::from_iter(name.chars().take(KEYSPACE_NAME_CHARS_MAX - suffix.len())) + &suffix
 }
 
-/// The routes of a namespace's keyspace, if the scenario has that.
-pub(super) fn stated_routes<'s>(space: &SearchSpace<'s>) -> Option<&'s [Route]> {
-    let name = keyspace_name(space);
-    space.scenario.system.keyspaces.iter().find(|keyspace| keyspace.name == name).map(|keyspace| &keyspace.routes[..])
+/// The scenario's route that overlaps that of a namespace.
+pub(super) fn stated_route<'s>(space: &SearchSpace<'s>) -> Option<&'s Route> {
+    let (name, prefix) = route_address(space);
+    let keyspace = space.scenario.system.keyspaces.iter().find(|keyspace| keyspace.name == name)?;
+    keyspace.routes.iter().find(|route| route.prefix.starts_with(&prefix) || prefix.starts_with(&route.prefix))
 }
 
 /// The places to which the scenario restricts a namespace's keyspace, if its route lists any.
 pub(super) fn stated_regions(space: &SearchSpace<'_>) -> Option<Vec<usize>> {
-    let route = stated_routes(space)?.first().filter(|route| !route.regions.is_empty())?;
+    let route = stated_route(space).filter(|route| !route.regions.is_empty())?;
     Some(route.regions.iter().filter_map(|name| space.places.find(name)).collect())
 }
 
-fn has_rule(route: &Route) -> bool {
+fn route_has_rule(route: &Route) -> bool {
     !route.jurisdiction.is_empty() || !route.regions.is_empty()
 }
 

@@ -1,6 +1,6 @@
 //! Finds the number of node sets that carry a namespace's load as a keyspace, or the reason why shards cannot help.
 
-use super::keyspaces::{stated_regions, stated_routes};
+use super::keyspaces::{stated_regions, stated_route};
 use crate::model::cluster_kind::has_fixed_members;
 use crate::model::downscale::{link_time_s, machine_time_s};
 use crate::model::placements::{RankedCandidate, explain_infeasible, rank_candidates};
@@ -139,7 +139,7 @@ impl Runner<'_> {
 
 /// The share of the shards on the fullest of these node sets. Those of a stated route may not divide evenly.
 fn set_share(space: &SearchSpace<'_>, sets: usize) -> f64 {
-    let stated_shards = stated_routes(space).and_then(<[_]>::first).map_or(0, |route| route.shards as usize);
+    let stated_shards = stated_route(space).map_or(0, |route| route.shards as usize);
     let shards = stated_shards.max(sets);
     shards.div_ceil(sets) as f64 / shards as f64
 }
@@ -178,7 +178,6 @@ fn obstacle(space: &SearchSpace<'_>) -> Option<(String, String)> {
     let settings = [
         ("order", space.order == Some(Order::PerKey)),
         ("quorums", space.stated_quorums.is_some_and(|quorums| quorums != Quorums::Majority)),
-        ("survive", space.survives_either_region),
         ("local_reads", namespace.is_some_and(|namespace| namespace.local_reads.is_some())),
         ("volume", namespace.and_then(|namespace| namespace.volume).is_some_and(|volume| volume != space.volume.fanout())),
         ("execution", space.execution != system.execution),
