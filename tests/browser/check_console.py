@@ -34,6 +34,7 @@ VIEWS = ["cluster", "namespaces", "latency", "history", "load", "requests", "usa
 MARKUP_KEY = "/<img/src=x>/\u202e\x1b[31m"
 REGIONS = {"n1": "virginia", "n2": "ireland", "n3": "frankfurt"}
 ZONES = {"n1": "eu-west-1a", "n2": "eu-central-1b", "n3": "eu-west-1b", "n4": "tokyo"}
+EUROPE = "eu-west-1a,eu-central-1b,eu-west-1b"
 
 
 class Tab:
@@ -277,7 +278,7 @@ def check_backup_outside_rule(tab, cluster):
     tab.show("residency")
     tab.wait_for_cell("books", "Verdict", "has no rule")
     cluster.retry("snapshot save books.snapshot --namespace books --region tokyo")
-    cluster.retry("namespace set books --jurisdiction eu")
+    cluster.retry(f"namespace set books --regions {EUROPE}")
     tab.wait_for_cell("books", "Verdict", "does not meet its rule")
     tab.wait_for_text("Data may be stored against its rule in 1 namespace")
 
@@ -296,7 +297,7 @@ def check_lost_voter(tab, checks, cluster, shots):
 
 
 def check_lost_disk_outside_rule(tab, cluster, shots):
-    cluster.retry("namespace set orders --jurisdiction eu --members n1,n2,n3")
+    cluster.retry(f"namespace set orders --regions {EUROPE} --members n1,n2,n3 --allow tolerance:orders")
     cluster.retry("node remove n4 --force")
     tab.show("residency")
     tab.wait_for_cell("orders", "Findings", "left the cluster without a scrub")
