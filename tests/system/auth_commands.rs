@@ -96,6 +96,10 @@ fn identical_additions_can_be_repeated_and_different_ones_are_refused() {
     assert_refused("operator add nightly:secret --role admin --user root:secret", "already exists, with the role backup");
     assert_refused("operator add nightly:other --role backup --user root:secret", "already exists, with another password");
 
+    // Another --user would not help an operator whose role may not erase.
+    let erasure = cli.command("erase key --yes --user root:secret --cluster-user nightly:secret").output().unwrap();
+    assert!(!erasure.status.success() && !concur_testkit::text(&erasure.stderr).contains("another --user"), "{erasure:?}");
+
     // An interrupted addition is completed, but never replaces a shard's password.
     let shard = keyspace["routes"][0]["shards"][0].as_str().unwrap();
     cli.retry(&format!("user add bob:secret -n {shard} --user root:secret"));
