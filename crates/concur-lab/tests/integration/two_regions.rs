@@ -56,9 +56,10 @@ fn distant_third_site_raises_the_clusters_timeouts_and_has_links() {
         assert!(system.timeouts.election >= round_trip * 10, "{}", result.cluster_toml);
     }
 
-    // The namespace's own distances set its election timeout, which is the default of one second.
+    // A takeover begins after three election timeouts, and the namespace's own distances allow shorter ones than the cluster's.
     let pause = result.table.rows[1].last().unwrap();
-    assert!(pause.starts_with("3 s to ") && pause.ends_with("(estimate)"), "{pause}");
+    let shortest_s: f64 = pause.split_once(" s to ").unwrap().0.parse().unwrap();
+    assert!((3.0..2.0 * system.timeouts.election.as_secs_f64()).contains(&shortest_s) && pause.ends_with("(estimate)"), "{pause}");
 }
 
 #[test]
