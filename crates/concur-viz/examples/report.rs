@@ -3,7 +3,7 @@
 //! The round-trip times roughly match the real regions. Everything else comes from simple formulas and a seeded generator.
 
 use concur_viz::{
-    Axis, Candidate, Crossing, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, ParetoFront,
+    Axis, Candidate, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, ParetoFront,
     ReadLevels, RegionLatencies, RegionReads, Row, Section, SequenceDiagram, Span, TailLatency, Unit, ValidationCurve,
 };
 
@@ -91,7 +91,7 @@ fn crossovers() -> Crossovers {
             line("multipaxos", |_| 230.0),
             line("mencius", |conflict_rate| 300.0 + 60.0 * conflict_rate),
         ],
-        crossings: vec![Crossing { at: 0.0194, winner: "multipaxos".into() }],
+        crossings: Vec::new(),
         today: Some(0.005),
     }
 }

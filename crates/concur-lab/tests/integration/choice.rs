@@ -2,7 +2,7 @@
 
 use crate::verdicts::{RAFT, parse_restricted, rejection, search};
 use concur::{Scenario, System};
-use concur_lab::{DepartureKind, Pick, PickLabel, Search, SearchResult};
+use concur_lab::{DepartureKind, Pick, PickLabel, Recommendation, Search, SearchResult};
 
 #[track_caller]
 fn pick(result: &SearchResult, label: PickLabel) -> &Pick {
@@ -29,7 +29,7 @@ fn assert_consistent(result: &SearchResult) {
     }
     for departure in result.departures.iter().filter(|departure| departure.is_adopted) {
         assert!(departure.gain.is_none_or(|gain| gain > 0.1), "{departure:#?}");
-        let is_ranked = |without| result.ranking.iter().any(|ranked| ranked.system == *without);
+        let is_ranked = |without: &Recommendation| result.ranking.iter().any(|ranked| ranked.system == *without);
         assert!(departure.without.as_ref().is_none_or(is_ranked), "{:#?}", result.ranking);
     }
 }

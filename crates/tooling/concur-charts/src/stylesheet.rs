@@ -70,7 +70,7 @@ footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-temp
 .overview{margin-top:18px;display:grid;grid-template-columns:max-content 1fr;gap:8px 16px}.overview>*{margin:0;font-size:15px;line-height:1.4}main:has(.overview) h1{font-size:22px}
 figcaption{margin-top:8px;font-size:12.5px}
 .text-table{overflow-x:auto;margin-bottom:10px}.text-table table{width:100%;border-collapse:collapse;font-size:14px;line-height:1.35;overflow-wrap:normal}.text-table~figcaption{font-size:14px}
-.text-table th,.text-table td{padding:7px 12px 7px 0;border-bottom:1px solid #8885;text-align:left;vertical-align:top}.text-table td:first-child{font-weight:600}.text-table td:not(:nth-child(-n+4)),.text-table td:first-child{white-space:nowrap}
+.text-table th,.text-table td{padding:7px 12px 7px 0;border-bottom:1px solid #8885;text-align:left;vertical-align:top}.text-table td:first-child{font-weight:600}.text-table td:not(:nth-child(-n+4),:last-child),.text-table td:first-child{white-space:nowrap}
 @media screen and (max-width:619px){.text-table thead{display:none}.text-table tr{display:block;padding:8px 0;border-bottom:1px solid #8885}.text-table td{display:block;position:relative;padding:2px 0 2px 150px;border:0}.text-table td:first-child{white-space:normal;overflow-wrap:anywhere}.text-table td::before{content:attr(data-label);position:absolute;left:0;font-weight:400;opacity:.7}}
 main:has(nav){padding-top:0}nav{position:sticky;top:0;z-index:1;display:flex;flex-wrap:wrap;gap:0 18px;margin-bottom:16px;padding:6px 0;font-size:14px}nav a{padding:3px 0;color:inherit}
 .chapter{margin:48px 0 0;font-size:24px;scroll-margin-top:76px}.chapter~section{margin-top:32px}.chapter+section{margin-top:12px}h3{font-size:17px}

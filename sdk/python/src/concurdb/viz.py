@@ -138,7 +138,7 @@ class ParetoFront(Visualizer):
 
 
 class Crossovers(Visualizer):
-    """Where another strategy becomes better."""
+    """The latency as one parameter of the workload changes, with a mark where the lowest line changes."""
 
     _name = "crossovers"
 
@@ -156,7 +156,7 @@ class TailLatency(Visualizer):
 
 
 class FaultTimeline(Visualizer):
-    """The throughput of writes during the worst failure."""
+    """The throughput of writes during each system's own worst failure."""
 
     _name = "fault_timeline"
 
