@@ -297,7 +297,7 @@ def check_lost_voter(tab, checks, cluster, shots):
 
 
 def check_lost_disk_outside_rule(tab, cluster, shots):
-    cluster.retry(f"namespace set orders --regions {EUROPE} --members n1,n2,n3 --allow tolerance:orders")
+    cluster.retry(f"namespace set orders --regions {EUROPE} --members n1,n2,n3 --allow tolerance:orders --wait false")
     cluster.retry("node remove n4 --force")
     tab.show("residency")
     tab.wait_for_cell("orders", "Findings", "left the cluster without a scrub")
