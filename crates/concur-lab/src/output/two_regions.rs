@@ -5,7 +5,6 @@ use crate::model::search_space::SearchSpace;
 use crate::model::subjects::SUBJECT;
 use crate::model::text::{format_latency, to_ms};
 use crate::search::comparison::Comparison;
-use concur::Timeouts;
 
 /// The election timeouts after which a takeover begins: without the other region, and without the region of `lead`.
 const TAKEOVER_ELECTIONS: [f64; 2] = [3.0, 5.0];
@@ -15,14 +14,11 @@ const ELECTION_TIMEOUTS_MAX: f64 = 2.0;
 impl Comparison<'_> {
     /// The table's cell for the pause of a takeover, which the lab does not simulate.
     pub(crate) fn takeover_pause_cell(&self, space: &SearchSpace<'_>, candidate: &Candidate) -> String {
-        // Nodes shorten the cluster's timeout by ten times the distance that a namespace does not span.
-        let cluster_election = self.system().timeouts.election;
-        let saving = space.cluster_diameter.saturating_sub(space.diameter(candidate)) * 10;
-        let election_ms = to_ms(cluster_election.saturating_sub(saving).max(Timeouts::default().election.min(cluster_election)));
+        let election_ms = to_ms(space.own_timeouts(candidate).election);
         let [shortest_ms, longest_wait_ms] = TAKEOVER_ELECTIONS.map(|count| count * election_ms);
 
         // The directory may have lost its leader too, and spans the whole cluster.
-        let directory_ms = ELECTION_TIMEOUTS_MAX * to_ms(cluster_election);
+        let directory_ms = ELECTION_TIMEOUTS_MAX * to_ms(space.election_timeout(candidate));
         let longest_ms = longest_wait_ms.max(directory_ms) + ELECTION_TIMEOUTS_MAX * election_ms;
         format!("{} to {}\n(estimate)", format_latency(shortest_ms), format_latency(longest_ms))
     }
