@@ -46,7 +46,7 @@ impl SearchSpace<'_> {
             // Every node is a member of it.
             return cluster;
         }
-        group_timeouts(cluster, self.cluster_diameter, self.diameter(candidate))
+        cluster.of_namespace(self.cluster_diameter, self.diameter(candidate))
     }
 
     /// The request timeout: the file's own, or else one that outlasts an election, which begins after up to two election timeouts.
@@ -55,16 +55,4 @@ impl SearchSpace<'_> {
         let election_time = self.election_timeout(candidate).min(Duration::from_secs(3_600)) * 3;
         if configured == Timeouts::default().request { configured.max(election_time) } else { configured }
     }
-}
-
-/// The timeouts of a namespace, given the longest round trip in the cluster and that among its own members. Nodes shorten the cluster's
-/// election timeout by ten times the difference, down to the default or three heartbeats, and the heartbeat interval in proportion.
-fn group_timeouts(cluster: Timeouts, cluster_diameter: Duration, own_diameter: Duration) -> Timeouts {
-    let election_min = Timeouts::default().election.max(cluster.heartbeat.saturating_mul(3));
-    let saving = cluster_diameter.saturating_sub(own_diameter).saturating_mul(10);
-    let election = cluster.election.saturating_sub(saving).max(election_min);
-    if election >= cluster.election {
-        return cluster;
-    }
-    Timeouts { election, heartbeat: cluster.heartbeat.mul_f64(election.div_duration_f64(cluster.election)), ..cluster }
 }
