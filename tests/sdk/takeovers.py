@@ -31,7 +31,6 @@ def short_locks_are_refused_between_two_regions(fixture: Fixture) -> None:
 def locks_survive_a_takeover(fixture: Fixture) -> None:
     """The region of `lead` freezes, which gives the longest takeover. The holders have chosen their members before that."""
     cluster = start_two_regions(fixture)
-    wait_for("the leader to be in Tokyo", lambda: NODES[cluster.leader("orders")] == "tokyo")
     rounds = [fixture.connect_all("orders", *NODES) for _ in range(HOLDER_COUNT)]
     leaders = fixture.connect_all("orders", *NODES, lazy=True)
     for driver in leaders:
@@ -55,6 +54,7 @@ def locks_survive_a_takeover(fixture: Fixture) -> None:
 
     lost = [f"{driver.language}-{number}" for number, drivers in enumerate(rounds) for driver in drivers if not driver.call("held")["held"]]
     lost += [f"command-{number}" for number, command in enumerate(commands) if command.poll() is not None]
+    lost += [f"{driver.language}-leader" for driver in leaders if len(driver.call("application")["tokens"]) > 1]
     assert not lost, f"these locks were lost: {lost}"
     check_refusals(fixture)
 
