@@ -14,7 +14,7 @@ const awaitElection = () => wait("No replica leads. Press Play or Next step unti
 
 const crashed = ({ replicas }) => replicas.filter((replica) => !replica.isUp);
 const followers = ({ replicas, leader }) => replicas.filter((replica) => replica.isUp && replica !== leader);
-const pendingWrites = ({ writes }) => writes.filter((request) => request.answeredAt === undefined);
+const pendingWrites = ({ writes }) => writes.filter((request) => request.endedAt === undefined);
 const cutLinksOf = ({ cutLinks }, { id }) => cutLinks.filter((link) => link.includes(id));
 const isIsolated = (cluster, replica) => cutLinksOf(cluster, replica).length === cluster.replicas.length - 1;
 
@@ -26,12 +26,12 @@ function repair(cluster) {
 
 function followWrite(cluster) {
   const { leader, writes } = cluster;
-  if (writes.some((request) => request.answeredAt !== undefined)) {
+  if (writes.some((request) => request.hasSucceeded)) {
     return conclude("The write went through the leader, and counted once two of three disks had it. At which replica is a write fastest?");
   }
   const obstacle = repair(cluster);
   if (obstacle) return obstacle;
-  if (writes.length) return wait("Press Next step (or N) to follow the write until its client has a reply.");
+  if (pendingWrites(cluster).length) return wait("Press Next step (or N) to follow the write until its client has a reply.");
   return leader ? write(followers(cluster)[0], `r${leader.id} is the leader.`) : awaitElection();
 }
 
@@ -110,17 +110,17 @@ function replaceEntry(cluster, holder) {
   if (!ownLink) return wait(`Press Next step to see what becomes of ${name}'s entry.`);
   if (!isIsolated(cluster, holder)) return heal(ownLink, `${name} still has its entry.`);
   const otherWrites = writes.filter(({ node }) => node !== holder.id);
-  if (otherWrites.some(({ answeredAt }) => answeredAt > cluster.timesOf("elected").at(-1))) {
+  if (otherWrites.some(({ hasSucceeded, endedAt }) => hasSucceeded && endedAt > cluster.timesOf("elected").at(-1))) {
     return heal(ownLink, `The logs disagree: the others have committed a write without ${name}'s entry.`);
   }
-  if (otherWrites.some(({ answeredAt }) => answeredAt === undefined)) return wait("Press Next step until the others have answered a write.");
+  if (otherWrites.some(({ endedAt }) => endedAt === undefined)) return wait("Press Next step until the others have answered a write.");
   return write(leader, `r${leader.id} leads in a later term.`);
 }
 
 function race(raft, epaxos) {
   const { leader, writes } = raft;
   const pending = [...pendingWrites(raft), ...pendingWrites(epaxos)];
-  const spansElection = ({ sentAt, answeredAt }) => raft.timesOf("elected").some((time) => sentAt < time && time <= answeredAt);
+  const spansElection = ({ sentAt, endedAt }) => raft.timesOf("elected").some((time) => sentAt < time && time <= endedAt);
   if (!pending.length && writes.some(spansElection)) {
     return conclude("A write had to wait for Raft's election, and EPaxos needs none. Under “Setup”, replay this with other protocols.");
   }

@@ -211,14 +211,14 @@ function readReplica(replica, id) {
   };
 }
 
-/** Each write with its latest replica, the time of its first request and that of its successful reply. */
+/** Each write with its latest replica and the time of its first request. It has an end once its client has stopped waiting and retrying. */
 function readWrites(panel) {
-  const writes = new Map();
-  for (const { type, operation, node, time, error } of soFar(panel.marks).filter((mark) => isWrite(mark.operation ?? ""))) {
-    if (type === "request") writes.set(operation, { sentAt: time, ...writes.get(operation), node });
-    else if (!error) writes.get(operation).answeredAt = time;
-  }
-  return [...writes.values()];
+  const marks = soFar(panel.marks).filter((mark) => isWrite(mark.operation ?? ""));
+  return [...Map.groupBy(marks, ({ operation }) => operation)].map(([operation, own]) => {
+    const last = own.at(-1);
+    const hasEnded = last.type === "reply" && last === panel.marks.findLast((mark) => mark.operation === operation);
+    return { node: last.node, sentAt: own[0].time, endedAt: hasEnded ? last.time : undefined, hasSucceeded: hasEnded && !last.error };
+  });
 }
 
 function readCluster(panel) {
