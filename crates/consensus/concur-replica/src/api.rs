@@ -21,7 +21,7 @@ pub const MALFORMED_SNAPSHOT_NOTE: &str = "malformed snapshot dropped";
 pub const PENDING_COMMANDS_MAX: usize = 16_384;
 
 /// The default for [`Settings::hold_down`], in election timeouts.
-const HOLD_DOWN_ELECTIONS: u32 = 10;
+pub(crate) const HOLD_DOWN_ELECTIONS: u32 = 10;
 
 /// The default for [`Settings::digest_interval`] in election timeouts, and its upper limit.
 const DIGEST_INTERVAL_ELECTIONS: u32 = 20;
@@ -124,7 +124,7 @@ pub struct Settings {
     /// The hold-down period before it doubles: how long members must have kept up before leadership is transferred to a preferred voter,
     /// or before a region that has failed repeatedly gets its vote back.
     pub hold_down: Duration,
-    /// If present, it replaces the timeouts of [`Settings::config`] in each epoch.
+    /// If present, it replaces the timeouts of [`Settings::config`] and the hold-down period in each epoch.
     pub timeout_rule: Option<TimeoutRule>,
     /// The time from a change of the state until this replica proposes that the members compare their digests. With `None` it never does.
     pub digest_interval: Option<Duration>,

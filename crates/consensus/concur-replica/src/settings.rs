@@ -1,6 +1,7 @@
 //! The checks and updates that a configuration causes in a replica's [`Settings`].
 
 use crate::Settings;
+use crate::api::HOLD_DOWN_ELECTIONS;
 use bytes::Bytes;
 use concur_base::StartContext;
 use concur_base::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Shortcuts, Strategy, Time};
@@ -64,6 +65,7 @@ impl Settings {
         if let Some(rule) = &self.timeout_rule {
             let GroupTimeouts { heartbeat, election } = rule.of_configuration(&self.configuration);
             self.config = Arc::new(Config { heartbeat, election, ..(*self.config).clone() });
+            self.hold_down = election * HOLD_DOWN_ELECTIONS;
         }
     }
 

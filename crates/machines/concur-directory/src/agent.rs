@@ -45,6 +45,8 @@ pub struct Agent {
     voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
     /// The orphans that this process has begun to erase.
     erased_orphans: BTreeSet<GroupId>,
+    /// The last pass at which this node heard no majority of the directory's voters.
+    cut_off_at: Option<Time>,
 }
 
 /// A node, as its agent sees it at the start of a pass.
@@ -58,6 +60,8 @@ pub struct LocalNode {
     pub groups: BTreeMap<GroupId, RunningGroup>,
     /// The other nodes to which it has no connection.
     pub unreachable: BTreeSet<String>,
+    /// The other nodes whose pulses are overdue. Their connections may still be open.
+    pub silent: BTreeSet<String>,
     /// The nodes whose disks are full or have failed.
     pub out_of_space: BTreeSet<String>,
     /// The nodes that lack a kind or a strategy.
@@ -138,6 +142,7 @@ impl Agent {
             ordered_since,
             voters,
             erased_orphans,
+            cut_off_at: None,
         }
     }
 
@@ -189,7 +194,8 @@ impl Agent {
         };
         let is_idle = |job| !node.running_jobs.contains(&job);
         pass.tie_breaks = directory.current_grants(node);
-        if directory_level >= TIE_BREAK_LEVEL && is_idle(JobId::TieBreak) {
+        let may_ask = self.has_steady_arbiter(node, now);
+        if directory_level >= TIE_BREAK_LEVEL && may_ask && is_idle(JobId::TieBreak) {
             pass.jobs.extend(directory.tie_break_operation(node).map(|operation| (JobId::TieBreak, Job::Perform(vec![operation]))));
         }
         let registration =

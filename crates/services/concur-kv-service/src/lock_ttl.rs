@@ -26,7 +26,9 @@ pub struct LockTtlTooShort {
 /// The least TTL in seconds, or 0 if the namespace has no takeovers. Its arbiter stays while one region serves alone.
 pub(crate) fn lock_ttl_min_s(local: &LocalReplica<Kv>, directory_election: Duration) -> u64 {
     let replica = local.replica();
-    if replica.settings().configuration.arbiter.is_none() {
+    let configuration = &replica.settings().configuration;
+    // Until the upgrade is complete, the namespace has the cluster's timeouts, and would refuse TTLs that it accepts before and after.
+    if configuration.arbiter.is_none() || configuration.level < concur_peers::SAFE_DEFAULTS_LEVEL {
         return 0;
     }
 

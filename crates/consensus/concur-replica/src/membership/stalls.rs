@@ -8,20 +8,21 @@ use std::time::Duration;
 
 /// Earlier stalls are forgotten after this many election timeouts without one.
 const MEMORY_ELECTIONS: u32 = 10;
+/// Earlier stalls count once the present one is this long. By then its node has noticed if it has lost the arbiter too.
+const REPORTED_ELECTIONS_MIN: f64 = 1.5;
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     earlier_length: Duration,
     /// The start of the latest stall, and its last observation.
     latest: Option<(Time, Time)>,
-    is_stalled: bool,
 }
 
 impl Stalls {
     /// Records since when the voter has had no leader. Returns the length of the earlier stalls if this is one too, and otherwise zero.
     pub(super) fn observe(&mut self, leaderless_since: Time, election: Duration, now: Time) -> Duration {
-        self.is_stalled = now.since(leaderless_since) >= election;
-        if !self.is_stalled {
+        let present_length = now.since(leaderless_since);
+        if present_length < election {
             return Duration::ZERO;
         }
 
@@ -32,12 +33,7 @@ impl Stalls {
             self.earlier_length = if is_recent { self.earlier_length.saturating_add(length) } else { Duration::ZERO };
         }
         self.latest = Some((leaderless_since, now));
-        self.earlier_length
-    }
-
-    /// Whether the last observation was part of a stall.
-    pub(super) fn is_stalled(&self) -> bool {
-        self.is_stalled
+        if present_length >= election.mul_f64(REPORTED_ELECTIONS_MIN) { self.earlier_length } else { Duration::ZERO }
     }
 }
 
@@ -55,9 +51,9 @@ mod tests {
         let mut stalls = Stalls::default();
         assert_eq!(observe(&mut stalls, 0, 2), 0);
         assert_eq!(observe(&mut stalls, 3, 3), 0);
-        assert_eq!(observe(&mut stalls, 5, 6), 2);
+        assert_eq!(observe(&mut stalls, 5, 6), 0, "this stall has only begun");
         assert_eq!(observe(&mut stalls, 5, 7), 2);
-        assert_eq!(observe(&mut stalls, 16, 17), 4);
-        assert_eq!(observe(&mut stalls, 27, 28), 0, "ten quiet election timeouts have passed");
+        assert_eq!(observe(&mut stalls, 16, 18), 4);
+        assert_eq!(observe(&mut stalls, 28, 30), 0, "ten quiet election timeouts have passed");
     }
 }

@@ -66,8 +66,6 @@ pub(crate) struct TieBreak {
     /// A ticket for which a message waits, and since when.
     awaited_sync: Option<(Ticket, Time)>,
     roll_call: Option<RollCall>,
-    /// The other region has relapsed, so it loses a vote even if it is present again.
-    must_demote: bool,
     /// The only part that can outlast an epoch.
     stalls: Stalls,
 }
@@ -107,7 +105,9 @@ impl TieBreak {
             return;
         }
 
-        let heard_voters = voters_heard_since(cx.now - election.mul_f64(SILENCE_ELECTIONS), peers, cx);
+        // A neighbour that fell silent when this stall began may be its cause, and must not complete the pair.
+        let heard_since = (cx.now - election.mul_f64(SILENCE_ELECTIONS)).max(self.leaderless_since + election / 2);
+        let heard_voters = voters_heard_since(heard_since, peers, cx);
         let is_able = |id: &ReplicaId| *id == cx.me() || peers.get(*id).is_some_and(|peer| can_vote(*id, peer, cx));
         let able_voters = heard_voters.iter().filter(is_able).collect();
         self.tie = Some(Tie { epoch: cx.epoch(), election_count, earlier_election_count, heard_voters, able_voters });
@@ -173,7 +173,7 @@ impl TieBreak {
         let heard_voters = voters_heard_since(roll_call.started_at, peers, cx);
         let present_voters = roll_call.acknowledged_by.intersection(heard_voters);
         let absent_voters = cx.settings.config.voters().minus(present_voters);
-        if absent_voters.is_empty() && !self.must_demote {
+        if absent_voters.is_empty() {
             return Some(Change::Confirm);
         }
         if cx.now.since(roll_call.started_at) < cx.settings.config.election {
@@ -184,8 +184,7 @@ impl TieBreak {
         let leaves_majority = |id: &ReplicaId| heard_voters.without(*id).len() >= 2;
         let is_able = |id: ReplicaId| heard_voters.contains(id) && peers.get(id).is_some_and(|peer| can_vote(id, peer, cx));
         let usefulness = |id: &ReplicaId| (pair.contains(*id), is_able(*id), Reverse(preference_rank(*id, cx)), Reverse(*id));
-        let candidates = if absent_voters.is_empty() { cx.settings.config.voters().minus(pair) } else { absent_voters };
-        let id = candidates.iter().filter(leaves_majority).min_by_key(usefulness)?;
+        let id = absent_voters.iter().filter(leaves_majority).min_by_key(usefulness)?;
         Some(Change::Rebuild { id })
     }
 }
@@ -201,7 +200,6 @@ impl Membership {
         cx: &mut Context,
         out: &mut Output,
     ) {
-        let is_still_tied = self.tie_break.stalls.is_stalled();
         if !self.tie_break.accept_grant(epoch, arbiter, pair, cx) {
             return;
         }
@@ -211,8 +209,6 @@ impl Membership {
         let is_planned = other_pair.iter().all(|id| peers.get(id).is_some_and(|peer| peer.has_announced_stop));
         if pair.contains(cx.me()) && !is_planned && self.failback.record_tie(cx) {
             out.trace_notes.push(("region relapsed", None));
-            // A pair that has reached the arbiter only after the links returned may itself be the one that was cut off.
-            self.tie_break.must_demote = is_still_tied;
         }
     }
 

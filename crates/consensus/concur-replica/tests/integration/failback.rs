@@ -173,4 +173,13 @@ fn short_stalls_add_up_to_a_tie() {
 
     assert_eq!(ties[0], None);
     assert!(ties[2].is_some_and(|tie| tie.election_count < 3 && tie.earlier_election_count >= 3), "{ties:?}");
+
+    // A neighbour that falls silent with the other region completes no pair, although it was heard a moment ago.
+    cluster.heal_links();
+    write(&mut cluster, EAST[0]);
+    cluster.run_for(ELECTION_TIMEOUT);
+    cluster.isolate(EAST[0]);
+    cluster.run_for(ELECTION_TIMEOUT * 2);
+    let tie = cluster.replica(EAST[0]).tie();
+    assert!(tie.is_none_or(|tie| tie.able_voters.len() == 1), "{tie:?}");
 }

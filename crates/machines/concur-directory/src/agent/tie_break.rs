@@ -3,10 +3,11 @@
 //! Asking is always safe, so the waits only choose the better outcome. If both regions run and reach the directory, the unequal waits
 //! usually give all namespaces to the same one.
 
-use crate::agent::LocalNode;
 use crate::agent::operation::{Operation, RunningGroup};
+use crate::agent::{Agent, LocalNode};
 use crate::{Command, Directory, Namespace, TieBreak};
-use concur_base::GroupId;
+use concur_base::{GroupId, Time};
+use concur_peers::SAFE_DEFAULTS_LEVEL;
 use std::time::Duration;
 
 /// The election timeouts without a leader after which the region that `lead` names asks, or else the first by name.
@@ -17,6 +18,25 @@ const HEARD_WAIT_ELECTIONS: u32 = 3;
 /// A pair whose earlier stalls add up to this asks at the start of the next. The regions measure different stalls, so the margin is wide.
 const PREFERRED_STALL_ELECTIONS: u32 = 3;
 const OTHER_STALL_ELECTIONS: u32 = 9;
+/// How long a node that was cut off from the directory waits, so that its links to the other region can return too.
+const RECONNECTION_TIME: Duration = Duration::from_secs(2);
+
+impl Agent {
+    /// Whether this node has lately heard a majority of the directory's voters. Otherwise its own region is the one with the bad uplink,
+    /// and a request that is delivered when the links return would take a vote from the healthy region.
+    pub(super) fn has_steady_arbiter(&mut self, node: &LocalNode, now: Time) -> bool {
+        let Some(configuration) = node.groups.get(&self.directory_id).map(|group| &group.configuration) else { return false };
+        // Not every node of an earlier release sends pulses.
+        let is_silent = |name: &String| configuration.level >= SAFE_DEFAULTS_LEVEL && node.silent.contains(name);
+        let voters = configuration.members.iter().filter(|member| member.role.votes());
+        let heard_count = voters.filter(|voter| !node.unreachable.contains(&voter.name) && !is_silent(&voter.name)).count();
+
+        if 2 * heard_count <= configuration.voters().len() {
+            self.cut_off_at = Some(now);
+        }
+        self.cut_off_at.is_none_or(|at| now.since(at) >= RECONNECTION_TIME)
+    }
+}
 
 impl Directory {
     /// One command with the requests that are due on a node, if there are any.

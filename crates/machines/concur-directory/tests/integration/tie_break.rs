@@ -74,8 +74,13 @@ fn tie(model: &Model, pair: [u8; 2], election_count: u32) -> TieReport {
     TieReport { epoch, election_count, earlier_election_count: 0, heard_voters: ids(pair), able_voters: ids(pair) }
 }
 
-/// A pass of a node that runs every namespace in its reported epoch.
 fn plan_pass(model: &Model, directory_members: Configuration, name: &str, tie: Option<TieReport>) -> Pass {
+    let node = local_node(model, directory_members, name, tie);
+    Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &node, &HostingState::default(), Time(0))
+}
+
+/// A node that runs every namespace in its reported epoch.
+fn local_node(model: &Model, directory_members: Configuration, name: &str, tie: Option<TieReport>) -> LocalNode {
     let group = |name: &str, configuration: Configuration, tie| RunningGroup {
         name: name.into(),
         configuration: configuration.into(),
@@ -90,7 +95,7 @@ fn plan_pass(model: &Model, directory_members: Configuration, name: &str, tie: O
     for (id, namespace) in model.directory.live_namespaces() {
         node.groups.insert(id, group(&namespace.name, namespace.configuration.clone(), tie));
     }
-    Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &node, &HostingState::default(), Time(0))
+    node
 }
 
 fn requests_in(pass: Pass) -> Vec<(GroupId, TieBreak)> {
@@ -240,6 +245,24 @@ fn earlier_stalls_end_the_wait_of_the_preferred_region_first() {
     assert_eq!(waits(2), [Some(3), Some(5)]);
     assert_eq!(waits(3), [Some(0), Some(5)]);
     assert_eq!(waits(9), [Some(0), Some(0)]);
+}
+
+#[test]
+fn region_that_was_just_cut_off_from_the_directory_does_not_ask() {
+    let (model, _) = start();
+    let directory_members = Configuration { level: concur_peers::FEATURE_LEVEL, ..model.directory_members() };
+    let mut node = local_node(&model, directory_members, "n0", Some(tie(&model, [0, 1], 3)));
+    let mut agent = Agent::new(GroupId(0), Duration::from_secs(600));
+    let mut asks_at = |node: &LocalNode, seconds| {
+        let now = Time(0) + Duration::from_secs(seconds);
+        !requests_in(agent.plan_pass(&model.directory, node, &HostingState::default(), now)).is_empty()
+    };
+
+    node.silent = model.directory.nodes.keys().filter(|name| !["n0", "n1"].contains(&name.as_str())).cloned().collect();
+    assert!(!asks_at(&node, 0));
+    node.silent.clear();
+    assert!(!asks_at(&node, 1), "the links to the other region may be about to return too");
+    assert!(asks_at(&node, 2));
 }
 
 #[test]

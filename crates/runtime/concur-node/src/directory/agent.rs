@@ -190,6 +190,7 @@ impl Agent {
             incarnation: self.context.node.local_identity.disk.incarnation,
             groups: snapshot.groups.iter().map(|(&id, group)| (id, running_group(group.clone()))).collect(),
             unreachable: unreachable_nodes(&self.context, directory, snapshot),
+            silent: other_nodes_outside(&self.context, directory, &snapshot.responsive_nodes),
             missing_extensions: missing_extensions(&self.context, directory, snapshot),
             // Every node is a member of the directory.
             out_of_space: snapshot.directory().map(LocalGroup::names_out_of_space).unwrap_or_default(),
@@ -273,6 +274,10 @@ pub(super) fn missing_extensions(context: &DirectoryContext, directory: &Directo
 
 /// The other nodes to which this one has no connection.
 pub(super) fn unreachable_nodes(context: &DirectoryContext, directory: &Directory, snapshot: &NodeSnapshot) -> BTreeSet<String> {
-    let is_connected = |name: &str| snapshot.connected_nodes.contains(&member_id(context.node.local_identity.link_cluster_id, name));
-    directory.nodes.keys().filter(|name| *name != context.name() && !is_connected(name)).cloned().collect()
+    other_nodes_outside(context, directory, &snapshot.connected_nodes)
+}
+
+fn other_nodes_outside(context: &DirectoryContext, directory: &Directory, ids: &BTreeSet<u64>) -> BTreeSet<String> {
+    let is_inside = |name: &str| ids.contains(&member_id(context.node.local_identity.link_cluster_id, name));
+    directory.nodes.keys().filter(|name| *name != context.name() && !is_inside(name)).cloned().collect()
 }

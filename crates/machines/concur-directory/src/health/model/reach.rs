@@ -13,7 +13,7 @@ pub fn is_stopped(report: &NodeStatus) -> bool {
 /// The reports of the nodes that may get a report from this one, although the assessing node did not.
 pub fn witnesses_of<'a>(report: &NodeStatus, reports: &'a [NodeStatus]) -> Vec<&'a NodeStatus> {
     let is_beyond_reach = match report.health() {
-        NodeHealth::Unreachable => is_only_unreachable(report),
+        NodeHealth::Unreachable => is_only_unreachable(report) && !is_stopped(report),
         NodeHealth::Unknown => reports.iter().any(|other| has_lost(other, &report.name)),
         NodeHealth::Healthy | NodeHealth::Degraded => false,
     };

@@ -19,7 +19,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const LOSS_PER_MILLION: u32 = 300_000;
 
 /// The pauses between one namespace's acknowledged writes.
-struct PauseMeter {
+pub(super) struct PauseMeter {
     group: GroupId,
     acknowledged_count: u64,
     acknowledged_at: Time,
