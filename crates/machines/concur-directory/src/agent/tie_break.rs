@@ -71,7 +71,9 @@ impl Directory {
             wait += HEARD_WAIT_ELECTIONS;
         }
         let stall_limit = if is_preferred { PREFERRED_STALL_ELECTIONS } else { OTHER_STALL_ELECTIONS };
-        let has_waited = tie.election_count >= wait || tie.earlier_election_count >= stall_limit;
+        // An early request needs the pulses that show whether this region has lost the directory too.
+        let may_ask_early = group.configuration.level >= SAFE_DEFAULTS_LEVEL;
+        let has_waited = tie.election_count >= wait || (may_ask_early && tie.earlier_election_count >= stall_limit);
         let is_due = has_waited && pair.is_subset(tie.able_voters);
         (is_due && self.may_grant(id, own_request)).then(|| own_request.clone())
     }

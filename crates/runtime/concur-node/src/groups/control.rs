@@ -90,7 +90,7 @@ pub(crate) enum GroupSource {
 pub(crate) struct NodeSnapshot {
     pub(crate) groups: BTreeMap<GroupId, LocalGroup>,
     pub(crate) connected_nodes: BTreeSet<u64>,
-    /// The connected nodes whose pulse has arrived within an election timeout. A frozen node stays connected for longer.
+    /// The connected nodes whose pulse has arrived within a second. A frozen node stays connected for longer.
     pub(crate) responsive_nodes: BTreeSet<u64>,
     /// The incarnation of the disk with which each peer last connected.
     pub(crate) peer_incarnations: BTreeMap<u64, u64>,

@@ -77,7 +77,7 @@ impl Host {
         NodeSnapshot {
             groups: self.membership.listings.iter().filter_map(local_group).collect_map(),
             connected_nodes: self.connected_nodes.clone(),
-            responsive_nodes: self.pulses.responsive_nodes.clone(),
+            responsive_nodes: self.pulses.recently_heard_nodes(),
             peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect_map(),
             peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect_map(),
             peer_extensions: self.peer_info.iter().map(|(&node, info)| (node, info.extensions.clone())).collect_map(),

@@ -12,6 +12,8 @@ pub(super) const PULSE: &[u8] = &[0];
 const PULSES_PER_TIMEOUT: u64 = 4;
 /// Other nodes may have a shorter election timeout than this one.
 const INTERVAL_TICKS_MAX: u64 = 2;
+/// A node must notice the loss of a distant third site before a namespace with the default timeout asks for a tie-break.
+const RECENT_TICKS_MAX: u64 = 10;
 
 pub(crate) struct Pulses {
     timeout_ticks: u64,
@@ -34,6 +36,12 @@ impl Pulses {
     pub(super) fn tick(&mut self) -> bool {
         self.tick_count += 1;
         self.tick_count.is_multiple_of((self.timeout_ticks / PULSES_PER_TIMEOUT).min(INTERVAL_TICKS_MAX))
+    }
+
+    /// The responsive nodes whose last pulse is recent. Distance delays all pulses alike, so it does not lengthen this limit.
+    pub(super) fn recently_heard_nodes(&self) -> BTreeSet<u64> {
+        let is_recent = |node: &u64| self.heard_at.get(node).is_some_and(|heard_at| self.tick_count - heard_at <= RECENT_TICKS_MAX);
+        self.responsive_nodes.iter().copied().filter(is_recent).collect()
     }
 
     /// Recomputes the responsive nodes, and returns whether they have changed. A near node may have a shorter timeout than the cluster's.
@@ -66,5 +74,6 @@ mod tests {
         }
         pulses.refresh(&connected_nodes, |node| (node == near).then_some(Duration::from_secs(1)));
         assert_eq!(pulses.responsive_nodes, BTreeSet::from([distant]));
+        assert_eq!(pulses.recently_heard_nodes(), BTreeSet::new());
     }
 }
