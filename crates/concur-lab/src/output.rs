@@ -1,9 +1,9 @@
 //! The output of a search: the verdict, the report, and the files and commands that deploy the recommendation.
 
 pub(crate) mod captioned;
+pub(crate) mod cluster_file;
 pub(crate) mod commands;
 pub(crate) mod file_edit;
-pub(crate) mod node_list;
 pub(crate) mod report;
 pub(crate) mod requirements;
 pub(crate) mod search_result;

@@ -11,6 +11,7 @@ pub(crate) mod evaluation;
 pub(crate) mod layout;
 pub(crate) mod namespaces;
 pub(crate) mod neighbours;
+pub(crate) mod node_list;
 pub(crate) mod picks;
 pub(crate) mod recommended_survival;
 pub(crate) mod result;
