@@ -1,6 +1,7 @@
 //! The timeouts that suit a candidate's distances.
 
 use crate::model::candidate::Candidate;
+use crate::model::cluster_kind::primary_name;
 use crate::model::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::Timeouts;
 use concur_base::{Phase, nearest_quorum_rtt};
@@ -42,7 +43,9 @@ impl SearchSpace<'_> {
     pub(crate) fn own_timeouts(&self, candidate: &Candidate) -> Timeouts {
         let election = self.election_timeout(candidate);
         let cluster = Timeouts { election, heartbeat: self.heartbeat_interval(candidate, election), ..self.scenario.system.timeouts };
-        if self.namespace == DEFAULT_NAMESPACE {
+        let system = &self.scenario.system;
+        let primary = if system.node_list { primary_name(system) } else { DEFAULT_NAMESPACE };
+        if self.namespace == primary && !self.is_sharded() {
             // Every node is a member of it.
             return cluster;
         }

@@ -1,4 +1,4 @@
-//! The verdict in sentences: warnings, the recommended system, its latencies and costs, and the crossovers.
+//! The verdict in sentences: warnings, the recommended system, its latencies and its costs.
 //!
 //! A sentence repeats only latencies that a table or a figure shows for the same system. Other systems belong in the ranking.
 
@@ -13,17 +13,15 @@ use crate::model::candidate::Candidate;
 use crate::model::cluster_kind::is_deployed;
 use crate::model::search_space::SearchSpace;
 use crate::model::subjects::{SUBJECT, merge_sentences};
-use crate::model::text::{capitalise, format_latency, format_percent, join_list, to_ms};
+use crate::model::text::{capitalise, format_latency, join_list, to_ms};
 use crate::model::volume_choice::VolumeChoice;
 use crate::output::search_result::SearchResult;
 use crate::search::candidate_result::{CandidateResult, choose_result};
 use crate::search::choice::tolerance_of_majorities;
 use crate::search::comparison::Comparison;
-use crate::search::curve::{Axis, Crossover};
 use crate::search::result::{LatencySummary, Recommendation, RecommendedTimeouts};
 use concur::{Execution, Fanout, Member, Order, RoundTripSource};
 use concur_base::helpers::pluralise;
-use concur_charts::Unit;
 
 /// The most regions that a sentence lists as estimated.
 const ESTIMATES_LISTED_MAX: usize = 4;
@@ -127,7 +125,7 @@ impl<'s> Comparison<'s> {
             (Some("Timeouts"), vec![self.timeouts_sentence()]),
             (Some("etcd API"), Vec::from_iter(self.etcd_api_sentence())),
             (Some("Zones"), Vec::from_iter(self.zone_sentence())),
-            (Some("Crossovers"), Vec::from_iter(self.crossover_sentence())),
+            (Some("Crossovers"), Vec::from_iter(self.omitted_curves_sentence())),
             (None, Vec::from_iter(self.round_trip_sources())),
         ];
         topics.into_iter().flat_map(|(topic, texts)| texts.into_iter().map(move |text| (topic, text))).collect()
@@ -226,36 +224,13 @@ impl<'s> Comparison<'s> {
         )
     }
 
-    pub(crate) fn crossover_sentence(&self) -> Option<String> {
-        let title = |index: usize| self.standings[index].ranked.candidate.strategy.0.traits.title;
+    /// The strategies that the curves leave out. The crossovers themselves are marks in a figure.
+    fn omitted_curves_sentence(&self) -> Option<String> {
         let is_varied = |index: &usize| self.curves.iter().flat_map(|curve| &curve.lines).any(|(varied_index, _)| varied_index == index);
-        let (others, omitted): (Vec<usize>, Vec<usize>) = self.contenders().into_iter().skip(1).partition(is_varied);
-        if others.is_empty() {
-            return None;
-        }
-        let advantage = |crossover: &Crossover| format!("the lower {} {}", crossover.measure.name(), self.condition_phrase(crossover));
-        let sentence = |&other: &usize| {
-            let advantages = join_list(self.crossovers.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
-            (!advantages.is_empty()).then(|| format!("{} has {advantages}.", title(other)))
-        };
-        let mut sentences: Vec<String> = others.iter().filter_map(sentence).collect();
-        if !omitted.is_empty() {
-            sentences.push(format!(
-                "Crossovers with {} were not searched: that would take too long.",
-                join_list(omitted.into_iter().map(title), "or")
-            ));
-        }
-        (!sentences.is_empty()).then(|| sentences.join(" "))
-    }
-
-    fn condition_phrase(&self, crossover: &Crossover) -> String {
-        let (workload, side) = (&self.space.workload, if crossover.above { "above" } else { "below" });
-        match (crossover.axis, workload.rate) {
-            (Axis::Conflicts, _) => format!("{side} a conflict rate of {}", format_percent(crossover.at)),
-            (Axis::Reads, _) => format!("{side} {} reads", format_percent(crossover.at)),
-            (Axis::Load, None) => format!("{side} {} clients", Unit::Count.text(crossover.at * workload.clients as f64)),
-            (Axis::Load, Some(rate)) => format!("{side} {} operations a second", Unit::Count.text(crossover.at * rate)),
-        }
+        let omitted = self.contenders().into_iter().filter(|index| !is_varied(index));
+        let titles = join_list(omitted.map(|index| self.standings[index].ranked.candidate.strategy.0.traits.title), "or");
+        let is_worth_saying = !self.curves.is_empty() && !titles.is_empty();
+        is_worth_saying.then(|| format!("Crossovers with {titles} were not searched: that would take too long."))
     }
 
     /// The date of the measured round trips and the error of the estimated ones, unless the file gives them all.

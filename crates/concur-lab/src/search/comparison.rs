@@ -110,7 +110,8 @@ impl<'s> Comparison<'s> {
 
     /// The space in which one of its results was simulated.
     pub(crate) fn space_of(&self, result: &CandidateResult) -> &SearchSpace<'s> {
-        let alternatives = self.without_observers.iter().chain(&self.within_named_regions).map(|(space, other)| (space, other));
+        let alternatives = self.without_observers.iter().chain(&self.within_named_regions).chain(&self.with_other_regions);
+        let alternatives = alternatives.map(|(space, other)| (space, other));
         let today = self.baseline.iter().map(|today| (&today.space, &today.result));
         if let Some((space, _)) = alternatives.chain(today).find(|(_, other)| std::ptr::eq(*other, result)) {
             return space;

@@ -34,6 +34,8 @@ fn files_with_members_or_links_keep_their_regions() {
         let result = search(&format!("{SHOP}{RAFT}{own}"));
         assert!(!format!("{}{}", result.system_toml, result.commands).contains("ohio"), "{own}");
         assert_verdict_contains(&result, "ohio");
+        let other = result.ranking.iter().find(|ranked| ranked.name == "Raft (other regions)").unwrap();
+        assert_eq!((other.system.regions.contains(&"ohio".into()), other.outcome.as_str()), (true, "outside the file's regions"));
     }
 }
 

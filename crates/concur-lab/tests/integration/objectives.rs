@@ -104,7 +104,7 @@ fn verdict_and_file_have_the_same_timeouts() {
 }
 
 #[test]
-fn crossover_of_the_verdict_is_marked_where_the_plotted_lines_cross() {
+fn confirmed_crossover_is_marked_where_the_plotted_lines_cross() {
     let candidates = "candidates = { strategies = ['raft', 'epaxos'], replicas = 3 }";
     let scenario = parse_restricted(&format!("{THREE_REGIONS}{candidates}\nworkload = {{ clients = 6, api = 'native' }}"));
     let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
@@ -118,7 +118,6 @@ fn crossover_of_the_verdict_is_marked_where_the_plotted_lines_cross() {
     assert!((value_at_crossover(&chart.lines[0]) - value_at_crossover(&chart.lines[1])).abs() < 1e-6, "{crossover:?} {chart:#?}");
 
     let rate = Unit::Share.text(crossover.at);
-    assert!(comparison.verdict().concat().contains(&format!("above a conflict rate of {rate}")));
     assert!(concur_charts::svg(&chart).contains(&format!("Raft is lowest from {rate}")));
 }
 

@@ -23,6 +23,9 @@ impl Comparison<'_> {
             let has_cities = scenario.region_names().any(|name| is_client_only(scenario, name));
             return format!("{title} ({} regions)", if has_cities { "nearest" } else { "named" });
         }
+        if self.with_other_regions.iter().any(|(_, other)| is_result(other)) {
+            return format!("{title} (other regions)");
+        }
 
         let is_namesake = |other: &CandidateResult| !is_result(other) && other.ranked.candidate.name() == result.ranked.candidate.name();
         if !self.drawn_results().into_iter().any(is_namesake) {

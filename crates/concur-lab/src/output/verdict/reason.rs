@@ -37,8 +37,8 @@ impl Comparison<'_> {
         }
         let today = if self.baseline.is_some() { " So must any change to today's system." } else { "" };
         format!(
-            "The score is {score}. Another protocol than Raft, more than three voters, other quorums or an added region must each lower \
-             it by {gain}, against the best system without that change.{today}"
+            "The score is {score}. Another protocol than Raft, more than three voters, or other quorums must each lower it by {gain}, \
+             against the best system without that change.{today} Of closer systems, the simpler wins, and then one without added regions."
         )
     }
 
