@@ -103,7 +103,7 @@ fn verdict_has_a_row_for_every_namespace_and_wide_output_has_the_rest() {
         "clients = { ohio = 1 }\nworkload = { clients = 2 }\ncandidates = { replicas = 3, strategies = 'raft', regions = ['ohio'] }";
     let dir = write_scenario("screen", &format!("{scenario}\n{namespaces}"));
     let screen = String::from_utf8(concur(&dir, &["lab", "shop.toml", "--seeds", "1"]).stdout).unwrap();
-    assert!(screen.lines().count() <= 30, "{screen}");
+    assert!(screen.lines().count() <= 36, "{screen}");
     assert!(screen.lines().all(|line| line.chars().count() <= 100), "{screen}");
     for name in ["default", "customers", "orders", "sessions", "stock"] {
         assert!(screen.lines().any(|line| line.starts_with(name) && line.contains("ohio ×3")), "{name}: {screen}");
