@@ -88,10 +88,11 @@ fn scenario_that_excludes_a_tie_break_gets_none() {
 }
 
 #[test]
+#[ignore = "cargo xtask full lab"]
 fn keyspace_has_a_route_for_each_jurisdiction() {
     let result = search_widely(&format!(
-        "clients = {{ tokyo = 1, frankfurt = 1 }}\n{RAFT}workload = {{ rate = 4000, value_bytes = '16 KiB' }}\nnamespace = [
-            {{ name = 'eu', jurisdiction = 'EU', clients = {{ frankfurt = 1 }} }},
+        "clients = {{ tokyo = 3, frankfurt = 1, paris = 1, ireland = 1 }}\n{RAFT}workload = {{ rate = 4000, value_bytes = '16 KiB' }}\nnamespace = [
+            {{ name = 'eu', jurisdiction = 'EU', clients = {{ frankfurt = 1, paris = 1, ireland = 1 }} }},
             {{ name = 'jp', jurisdiction = 'JP', clients = {{ tokyo = 1 }} }},
         ]"
     ));
