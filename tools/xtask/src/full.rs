@@ -211,7 +211,7 @@ pub(crate) fn write_gallery() -> Result<()> {
 
 fn check_lab(_: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create cgroups");
-    builds::tests("concur-lab", "integration", "enumeration:: layouts:: neighbours:: --ignored --nocapture")?.run()?;
+    builds::tests("concur-lab", "integration", "enumeration:: layouts:: neighbours:: two_regions:: --ignored --nocapture")?.run()?;
     system_tests("lab:: --ignored --nocapture --test-threads 1")?.run()
 }
 
