@@ -106,7 +106,7 @@ fn timeline_shows_each_system_under_its_own_worst_loss() {
 
 #[test]
 fn distant_members_lengthen_only_the_pause_of_their_own_system() {
-    let text = "clients = { virginia = 4, ohio = 3, sydney = 2 }\nworkload = { clients = 3, reads = 0.9, level = 'eventual' }\n\
+    let text = "clients = { virginia = 4, ohio = 3, sydney = 2 }\nworkload = { clients = 3, reads = 0.6, level = 'eventual' }\n\
                 candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ohio', 'montreal', 'sydney'] }\n";
     let scenario = Scenario::from_toml(text).unwrap();
     let comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();

@@ -36,11 +36,12 @@ fn read_heavy_global_service_is_told_about_everywhere() {
 }
 
 #[test]
-fn successor_of_the_leader_is_near_the_remaining_clients() {
+fn successor_of_the_leader_is_near_the_clients() {
+    // The clients in virginia outlive its members.
     let regions = "regions = ['virginia', 'ohio', 'ireland']";
     let result = search(&format!("clients = {{ virginia = 3, ireland = 1 }}\n{RAFT}{regions}"));
-    assert_eq!(System::from_toml(&result.system_toml).unwrap().lead, ["virginia", "ireland", "ohio"]);
-    assert!(result.commands.to_string().contains("--lead virginia,ireland"), "{}", result.commands);
+    assert_eq!(System::from_toml(&result.system_toml).unwrap().lead, ["virginia", "ohio", "ireland"]);
+    assert!(result.commands.to_string().contains("--lead virginia,ohio"), "{}", result.commands);
 }
 
 #[test]

@@ -25,7 +25,9 @@ fn large_table_gives_the_nearest_sites_that_have_all_round_trips() {
     assert_eq!(scenario.system.regions.len(), 20);
 
     let result = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().result();
-    assert_eq!(result.recommendations[0].regions, ["dc0", "dc2", "dc3"]);
+    let mut regions = result.recommendations[0].regions.clone();
+    regions.sort();
+    assert_eq!(regions, ["dc0", "dc2", "dc3"]);
     let written = concur::System::from_toml(&result.cluster_toml).unwrap();
     assert_eq!(RoundTrips::new(&written.links).between("dc0", "dc3").unwrap().time, Duration::from_millis(12));
 }

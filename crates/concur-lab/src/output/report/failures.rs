@@ -73,8 +73,14 @@ impl Comparison<'_> {
         let periods = probes.iter().map(|(probe, _)| probe.fault_period());
         let shortest = periods.min_by_key(|period| period.end).unwrap_or_default();
         let pauses_s = outages.iter().map(|outage| outage.pause_ms / 1e3).filter(|pause_s| pause_s.is_finite());
-        let start_s = shortest.start.as_secs_f64();
-        let end_s = pauses_s.map(|pause_s| start_s + PAUSE_MARGIN * pause_s).fold(shortest.end.as_secs_f64(), f64::max);
+        let length_s = pauses_s.map(|pause_s| PAUSE_MARGIN * pause_s).fold((shortest.end - shortest.start).as_secs_f64(), f64::max);
+
+        // A pause begins with the last write before the fault, which is long before it at a slow pace.
+        let lead_s = |((probe, _), outage): (&(OutageProbe<'_>, &Fault), &Outage)| {
+            outage.gap.as_ref().map_or(0.0, |gap| probe.fault_period().start.saturating_sub(gap.start).as_secs_f64())
+        };
+        let start_s = probes.iter().zip(&outages).map(|run| PAUSE_MARGIN * lead_s(run)).fold(shortest.start.as_secs_f64(), f64::max);
+        let end_s = start_s + length_s;
 
         let mut lines = Vec::new();
         for ((result, (probe, _)), outage) in results.iter().zip(&probes).zip(&outages) {
