@@ -3,8 +3,8 @@
 //! The round-trip times roughly match the real regions. Everything else comes from simple formulas and a seeded generator.
 
 use concur_viz::{
-    Axis, Candidate, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, ParetoFront,
-    ReadLevels, RegionLatencies, RegionReads, Row, Section, SequenceDiagram, Span, TailLatency, Unit, ValidationCurve,
+    Axis, Candidate, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, ParetoFront, ReadLevels,
+    RegionLatencies, RegionReads, Row, Section, SequenceDiagram, Span, TailLatency, Unit, ValidationCurve,
 };
 
 const REGIONS: [&str; 5] = ["virginia", "oregon", "ireland", "tokyo", "são paulo"];

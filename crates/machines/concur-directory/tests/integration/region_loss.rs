@@ -205,6 +205,10 @@ fn region_that_the_third_site_hears_is_neither_down_nor_without_a_quorum() {
             ..Default::default()
         });
     }
+    for report in &mut status.nodes[..2] {
+        // A refused connection would prove that the node has stopped.
+        report.findings = vec![Finding::new(Cause::NodeUnreachable, "no response").with_advice("repair the network").into()];
+    }
     assess_health(&mut status, Some(&model.view()));
 
     assert_eq!(health_of_orders(&status), NamespaceHealth::Unknown);
