@@ -54,8 +54,8 @@ impl Failback {
         self.is_relapsing
     }
 
-    /// Follows a change of the configuration.
-    pub(super) fn record_epoch(&mut self, previous: &Configuration, cx: &Context) {
+    /// Follows a change of the configuration. `can_tie` is whether the new epoch needs both regions.
+    pub(super) fn record_epoch(&mut self, previous: &Configuration, can_tie: bool, cx: &Context) {
         let configuration = &cx.settings.configuration;
         if std::mem::take(&mut self.is_relapsing) {
             self.held_member = previous.voters().minus(configuration.voters()).iter().next().map(|id| (id, None));
@@ -63,7 +63,7 @@ impl Failback {
         let is_learner = |id: ReplicaId| configuration.member(id).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
         self.held_member.take_if(|(id, _)| !is_learner(*id) || configuration.arbiter.is_none());
 
-        if self.has_had_tie && configuration.voters().len() == super::tie_break::VOTER_COUNT {
+        if self.has_had_tie && can_tie {
             self.has_had_tie = false;
             self.restored_at = Some(cx.now);
         }

@@ -86,7 +86,7 @@ impl Membership {
         }
         self.begin_epoch_tenure(is_fresh_start, cx);
         self.tie_break.leave_epoch(&previous, cx);
-        self.failback.record_epoch(&previous, cx);
+        self.failback.record_epoch(&previous, tie_break::has_tie_break(cx), cx);
         self.promotable_since = None;
         self.has_unreported_configuration = true;
     }

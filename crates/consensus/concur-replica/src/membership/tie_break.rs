@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// With other numbers of voters, the weights would create other quorums than the pair.
-pub(super) const VOTER_COUNT: usize = 4;
+const VOTER_COUNT: usize = 4;
 const PAIR_WEIGHT: u64 = 3;
 const OTHER_WEIGHT: u64 = 2;
 
@@ -241,7 +241,7 @@ pub(super) fn check_keeps_tie_break(next: &Configuration, next_strategy: &Strate
 }
 
 /// Whether a grant could take effect in this epoch.
-fn has_tie_break(cx: &Context) -> bool {
+pub(super) fn has_tie_break(cx: &Context) -> bool {
     let configuration = &cx.settings.configuration;
     configuration.voters().len() == VOTER_COUNT && has_plain_majorities(configuration, &cx.settings.strategy)
 }
