@@ -1,7 +1,7 @@
 //! `concur console` over HTTP: who may read it, and what it shows of a real cluster. `tests/browser/check_console.py` tests the page.
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
-use concur_testkit::{CommandExt, ROOT_PASSWORD, http};
+use concur_testkit::{CommandExt, ROOT_PASSWORD, StartMode, http};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -131,7 +131,7 @@ fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
 
 #[test]
 fn console_outlives_its_only_endpoint() {
-    let mut cluster = cluster("console-following", 3).with_args(&SHORT_TIMEOUTS).start_all();
+    let mut cluster = cluster("console-following", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS).start_all();
     let console = Console::start(&["--endpoints", cluster.client_address(0)]);
     cluster.wait_for("the first view", || console.shows("cluster", "3 of 3 nodes up"));
 

@@ -177,7 +177,7 @@ fn rollout_founds_grows_retires_and_rotates_a_cluster() {
     // A namespace that rejects writes is no success, even with consent. The nodes report its quota a moment after the apply.
     fs::write(station.dir.join("prod/system.toml"), format!("{file}quota_bytes = 8192\n")).unwrap();
     station.run("apply prod/system.toml --yes --allow clients:orders --client-profile prod/client.toml");
-    concur_testkit::wait_for(|| "the rollout to fail".into(), || (station.roll_out("--allow clients:orders").0 == 5).then_some(()));
+    concur_testkit::wait_for(|| "the rollout to fail".into(), || (station.roll_out("--yes --allow clients:orders").0 == 5).then_some(()));
 }
 
 #[test]
@@ -197,7 +197,8 @@ fn rollout_does_not_begin_while_another_holds_a_machine() {
     station.run(&format!("init --out prod --hosts {}", [1, 2, 3].map(host).join(",")));
     let mut holder = station.command(&format!("bundle lock {}.rollout", host(2)));
     let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    BufReader::new(holder.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+    // The line that names the holder precedes the confirmation.
+    BufReader::new(holder.stdout.take().unwrap()).lines().nth(1).unwrap().unwrap();
 
     let (code, result) = station.roll_out("");
     assert_eq!(code, 1);
