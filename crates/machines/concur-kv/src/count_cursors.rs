@@ -1,4 +1,4 @@
-//! `CountCursors` remembers the number of keys in recently counted ranges, so that a paged list takes linear time.
+//! `CountCursors` remembers the number of keys in recently counted ranges, so that a paged list takes linear time, in either direction.
 //!
 //! Each page reports how many keys remain. A *cursor* holds that count for the previous page, so only the keys between the two pages are
 //! visited. A count at a past revision never changes, and writes adjust the counts of the current state. Counts are exact with or without
@@ -31,6 +31,27 @@ struct Cursor {
     writes_left: u64,
 }
 
+/// The difference between a cursor's range and a part of it.
+pub(crate) struct Gap {
+    /// The key and the end of the difference, unless the two are equal.
+    pub(crate) range: Option<(Vec<u8>, Vec<u8>)>,
+    /// The number of live keys in the cursor's range.
+    pub(crate) cursor_count: u64,
+}
+
+impl Cursor {
+    /// The rest of this cursor's range, without a part that shares one of its bounds.
+    fn passed_range<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+        if *self.key != *key {
+            Some((&self.key, key))
+        } else if *self.range_end != *range_end {
+            Some((range_end, &self.range_end))
+        } else {
+            None
+        }
+    }
+}
+
 impl CountCursors {
     /// The number of live keys in a range, at a committed revision or in the current state.
     pub(crate) fn count(&self, index: &Index, key: &[u8], range_end: &[u8], revision: Option<Revision>) -> u64 {
@@ -39,8 +60,8 @@ impl CountCursors {
         let (mut live_count, mut scanned_count, mut used_position) = (0, 0, None);
         if let Some(position) = nearest(&cursors, key, range_end, revision) {
             let cursor = &cursors[position];
-            // As the end of a range, the key `\0` would mean no bound.
-            let mut passed_keys = (*cursor.key != *key).then(|| liveness(index, &cursor.key, key, revision)).into_iter().flatten();
+            let passed_range = cursor.passed_range(key, range_end);
+            let mut passed_keys = passed_range.into_iter().flat_map(|(start, end)| liveness(index, start, end, revision));
             let mut passed_count = 0;
             // The cursor may be further away than the range's end, so both scans advance until one finishes.
             for is_live in remaining_keys.by_ref() {
@@ -63,10 +84,12 @@ impl CountCursors {
         live_count
     }
 
-    /// The key from which [`count`](Self::count) would continue an earlier count.
-    pub(crate) fn previous_key(&self, key: &[u8], range_end: &[u8], revision: Option<Revision>) -> Option<Box<[u8]>> {
+    /// What separates a range from the cursor that [`count`](Self::count) would use.
+    pub(crate) fn gap(&self, key: &[u8], range_end: &[u8], revision: Option<Revision>) -> Option<Gap> {
         let cursors = self.lock();
-        nearest(&cursors, key, range_end, revision).map(|position| cursors[position].key.clone())
+        let cursor = &cursors[nearest(&cursors, key, range_end, revision)?];
+        let range = cursor.passed_range(key, range_end).map(|(start, end)| (start.to_vec(), end.to_vec()));
+        Some(Gap { range, cursor_count: cursor.live_count })
     }
 
     /// Records that a key was created, or else deleted.
@@ -85,10 +108,20 @@ impl CountCursors {
     }
 }
 
-/// The position of the last cursor of the same list that is not beyond `key`.
+/// The position of the smallest cursor that contains the range, and shares its end or else its start.
 fn nearest(cursors: &[Cursor], key: &[u8], range_end: &[u8], revision: Option<Revision>) -> Option<usize> {
-    let is_usable = |cursor: &Cursor| cursor.revision == revision && *cursor.range_end == *range_end && *cursor.key <= *key;
-    (0..cursors.len()).filter(|&position| is_usable(&cursors[position])).max_by_key(|&position| &cursors[position].key)
+    let candidates = || cursors.iter().enumerate().filter(|(_, cursor)| cursor.revision == revision);
+    let forwards = candidates().filter(|(_, cursor)| *cursor.range_end == *range_end && *cursor.key <= *key);
+    if let Some((position, _)) = forwards.max_by_key(|(_, cursor)| &cursor.key) {
+        return Some(position);
+    }
+
+    // An empty end means a single key, and the end `\0` lies beyond all others.
+    if matches!(range_end, [] | [0]) {
+        return None;
+    }
+    let backwards = candidates().filter(|(_, cursor)| *cursor.key == *key && (*cursor.range_end == [0] || *cursor.range_end > *range_end));
+    backwards.min_by_key(|(_, cursor)| (*cursor.range_end == [0], &cursor.range_end)).map(|(position, _)| position)
 }
 
 /// Whether each indexed key of a range is live.

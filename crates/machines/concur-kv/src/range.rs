@@ -1,5 +1,7 @@
 //! Range queries.
 
+mod shortcuts;
+
 use crate::auth::Account;
 use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Query, RangeQuery, SortOrder, SortTarget};
@@ -96,7 +98,7 @@ impl Kv {
         if revision > self.store.revision {
             return Err(KvError::FutureRevision);
         }
-        if revision > Revision::CURRENT && revision < self.store.compacted_revision {
+        if revision > Revision::CURRENT && revision < self.store.oldest_readable_revision() {
             return Err(KvError::Compacted);
         }
         Ok(())
@@ -104,7 +106,7 @@ impl Kv {
 
     /// Like `check_readable`, but in a transaction a negative revision does not mean the current one.
     pub(crate) fn check_readable_in_txn(&self, revision: Revision) -> Result<(), KvError> {
-        if revision < Revision::CURRENT && revision < self.store.compacted_revision && self.store.ordering == Ordering::Total {
+        if revision < Revision::CURRENT && revision < self.store.oldest_readable_revision() && self.store.ordering == Ordering::Total {
             return Err(KvError::Compacted);
         }
         self.check_readable(revision)
@@ -142,21 +144,16 @@ impl Kv {
 
     /// The keys from which the response is selected, and the total number of keys in the range.
     fn candidate_keys<'a>(&'a self, query: &'a RangeQuery) -> (Vec<KeyVersion<'a>>, usize) {
-        let mut keys = self.store.range(&query.key, &query.range_end, query.read_revision());
-        let mut key_versions: Vec<KeyVersion<'_>>;
-        let count;
-        if query.is_in_default_order() && !query.is_filtered() {
-            // One key beyond the limit determines `more`; the rest are only counted.
-            key_versions = keys.by_ref().take(query.keys_max().saturating_add(1)).collect();
-            count = match key_versions.len() > query.keys_max() {
-                true => self.store.count_keys(&query.key, &query.range_end, query.read_revision()) as usize,
-                false => key_versions.len(),
-            };
-        } else {
-            key_versions = keys.collect();
-            count = key_versions.len();
-            key_versions.retain(|(_, version)| query.matches_filters(version));
+        if let Some(page) = self.store.page_keys(query) {
+            return page;
         }
+
+        let (mut key_versions, count) = self.store.recently_written_keys(query).unwrap_or_else(|| {
+            let key_versions: Vec<_> = self.store.range(&query.key, &query.range_end, query.read_revision()).collect();
+            let count = key_versions.len();
+            (key_versions, count)
+        });
+        key_versions.retain(|(_, version)| query.matches_filters(version));
         (key_versions, count)
     }
 

@@ -1,4 +1,4 @@
-//! Tests that the pages of a list have exact counts, and do not recount the remaining keys.
+//! Tests that the pages of a list and the confirmations of a cache are exact, and do not visit their whole range.
 
 use crate::support::*;
 use concur_base::{Rng, StateMachine, Wire};
@@ -72,6 +72,102 @@ fn further_pages_continue_the_first_count() {
             store.0.take_work_estimate()
         });
         assert!(further_work.iter().all(|&work| work < first_work / 100), "{first_work:?}, then {further_work:?}");
+    }
+}
+
+fn descending(list: RangeQuery) -> RangeQuery {
+    RangeQuery { sort_order: SortOrder::Descend, ..list }
+}
+
+/// The query with which a cache confirms that it has every change up to `revision`.
+fn confirmation(start: &str, end: &str, revision: Revision) -> RangeQuery {
+    let newest_key = RangeQuery { limit: 1, keys_only: true, sort_target: SortTarget::Mod, ..descending(range(start, end)) };
+    RangeQuery { min_mod_revision: revision.next(), ..newest_key }
+}
+
+fn work_of(store: &mut TestStore, query: RangeQuery) -> std::time::Duration {
+    store.0.take_work_estimate();
+    store.0.query(&Query::Range(query).to_bytes());
+    store.0.take_work_estimate()
+}
+
+#[test]
+fn descending_pages_match_a_full_scan_under_writes() {
+    for seed in 0..3 {
+        let mut store = fill(if seed == 2 { TestStore::per_key() } else { TestStore::new() });
+        let mut rng = Rng::new(seed);
+        let mut list = descending(random_list(&mut rng, &store.0));
+        for step in 0..200 {
+            let page = store.0.range(&list);
+            let expected = store.0.range(&RangeQuery { limit: 0, sort_order: SortOrder::None, ..list.clone() }).map(|all| {
+                let kvs: Vec<_> = all.kvs.iter().rev().take(list.limit as usize).cloned().collect();
+                RangeAnswer { more: kvs.len() < all.kvs.len(), kvs, ..all }
+            });
+            assert_eq!(page, expected, "seed {seed}, step {step}");
+
+            for _ in 0..rng.below(4) {
+                store.run(random_write(&mut rng, &store.0, &list));
+            }
+            match page {
+                Ok(page) if page.more => list.range_end = page.kvs[page.kvs.len() - 1].key.clone(),
+                _ => list = descending(random_list(&mut rng, &store.0)),
+            }
+        }
+    }
+}
+
+#[test]
+fn further_descending_pages_continue_the_first_count() {
+    let mut store = fill(TestStore::new());
+    let page_before = |end: u64| descending(RangeQuery { limit: 10, ..range("k", &key(end)) });
+
+    let first_work = work_of(&mut store, page_before(KEY_COUNT));
+    for passed_count in [10, 20, 30] {
+        let work = work_of(&mut store, page_before(KEY_COUNT - passed_count));
+        assert!(work < first_work / 100, "{first_work:?}, then {work:?}");
+    }
+}
+
+#[test]
+fn confirmation_matches_a_full_scan_under_writes() {
+    let mut store = fill(TestStore::new());
+    let mut rng = Rng::new(1);
+    let cached = range(&key(500), &key(3500));
+    for step in 0..300 {
+        let cached_revision = Revision(store.0.revision().0 - rng.below(6) as i64);
+        for _ in 0..rng.below(3) {
+            store.run(random_write(&mut rng, &store.0, &cached));
+        }
+
+        let all = store.0.range(&RangeQuery { keys_only: true, ..cached.clone() }).unwrap();
+        let newest_revision = all.kvs.iter().map(|found| found.mod_revision).max().filter(|&newest| newest > cached_revision);
+        let answer = store.0.range(&confirmation(&key(500), &key(3500), cached_revision)).unwrap();
+        assert_eq!(answer.count, all.count, "step {step}");
+        assert_eq!(answer.kvs.first().map(|found| found.mod_revision), newest_revision, "step {step}");
+    }
+}
+
+#[test]
+fn confirmation_in_a_transaction_sees_its_earlier_write() {
+    let mut store = fill(TestStore::new());
+    let read = Op::Range(confirmation("k", "l", store.0.revision()));
+    let reply = store.run(Command::Txn(Txn { success: vec![Op::Put(put(&key(7), "new")), read], ..Txn::default() }));
+
+    let Reply::Txn(TxnReply { replies, .. }) = reply else { panic!("{reply:?}") };
+    let OpReply::Range(answer) = &replies[1] else { panic!("{replies:?}") };
+    assert_eq!(answer.kvs[0].key, key(7));
+}
+
+#[test]
+fn further_confirmations_visit_only_the_changes_since_the_last() {
+    let mut store = fill(TestStore::new());
+    let revision = store.0.revision();
+    let first_work = work_of(&mut store, confirmation("k", "l", revision));
+    for changed_key in ["elsewhere", "k00007", "k99999"] {
+        let cached_revision = store.0.revision();
+        store.set(changed_key, "v");
+        let work = work_of(&mut store, confirmation("k", "l", cached_revision));
+        assert!(work < first_work / 1000, "{first_work:?}, then {work:?}");
     }
 }
 
