@@ -76,7 +76,7 @@ async fn four_threads_serve_puts_watches_and_leases_and_stop_cleanly() {
         assert_eq!(received_revisions, revisions);
     }
     let switch_counts = voluntary_context_switches(cluster.process(0));
-    assert!(switch_counts.len() == 3 && switch_counts.iter().all(|count| *count > 10), "{switch_counts:?}");
+    assert!(switch_counts.len() == 4 && switch_counts.iter().all(|count| *count > 10), "{switch_counts:?}");
     cluster.process(0).signal(Signal::TERM);
     for watch in &mut watches[..CLIENT_COUNT / 3] {
         assert!(!matches!(timeout(TIMEOUT, watch.message()).await.unwrap(), Ok(Some(_))));

@@ -7,4 +7,5 @@ pub(crate) mod log_writer;
 pub(crate) mod logs;
 pub(crate) mod serve;
 pub(crate) mod signals;
+pub(crate) mod threads;
 pub(crate) mod zookeeper;

@@ -16,6 +16,7 @@ mod transport;
 mod trees;
 
 use crate::start::log_writer::{self, stream_output};
+use crate::start::threads::ThreadArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::seconds::parse_seconds;
 use crate::terminal::text_file;
@@ -116,9 +117,8 @@ pub(crate) struct ServeArgs {
     /// bcrypt cost for password hashes; each increment doubles the work
     #[arg(long, env = "CONCUR_BCRYPT_COST", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31), value_name = "COST")]
     bcrypt_cost: u32,
-    /// Number of threads that run namespaces, including the main thread; each namespace runs on one thread
-    #[arg(long, env = "CONCUR_GROUP_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
-    group_threads: u16,
+    #[command(flatten)]
+    threads: ThreadArgs,
     /// Allow non-loopback listeners without TLS
     #[arg(long, env = "CONCUR_INSECURE")]
     insecure: bool,
@@ -255,7 +255,6 @@ impl ServeArgs {
             },
             segment_bytes: self.log_segment_bytes,
             log_dsync: self.log_dsync,
-            group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
             command_line: CommandLineOptions {
                 overridden_settings: self.overridden_settings(),
@@ -265,6 +264,7 @@ impl ServeArgs {
             ..ServeOptions::default()
         };
         self.frontend.apply(&mut options);
+        self.threads.apply(&mut options);
         self.trees.apply(&mut options)?;
         Ok(options)
     }
@@ -312,9 +312,8 @@ impl ServeArgs {
             || !self.distance.is_empty()
             || self.auth_token != "simple"
             || self.auth_token_ttl != AuthOptions::default().token_ttl.as_secs()
-            || self.frontend.threads > 1
             || self.frontend.private_metrics
-            || self.group_threads > 1
+            || self.threads.asks_for_threads()
             || self.trees.is_set()
     }
 

@@ -39,7 +39,8 @@ impl NodeParts {
 
         let hosts = clients.hosts();
         let clients = ClientFrontend::new(&options, clients, metrics)?;
-        let zookeeper = ZooKeeperFrontend::new(hosts, tree_tls, &options.trees.trees, clients.tree_logins.clone())?;
+        let zookeeper =
+            ZooKeeperFrontend::new(hosts, tree_tls, &options.trees.trees, clients.tree_logins.clone(), clients.threads.clone())?;
         Ok(Self { config, peers, clients, options, kinds, zookeeper })
     }
 }

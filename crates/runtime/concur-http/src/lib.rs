@@ -55,3 +55,4 @@ pub use metered_stream::TrafficCounters;
 pub use request_budget::{BudgetedBody, RequestMemoryBudget};
 pub use response_budget::{ResponseBudget, ResponseCharge};
 pub use server::{Dispatch, REJECTED_CONNECTIONS_MAX, Socket, serve, serve_with};
+pub use threads::ClientThreads;

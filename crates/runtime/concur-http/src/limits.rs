@@ -35,8 +35,8 @@ pub struct ServeLimits {
     pub ping_apart_min: Duration,
     /// How long in-flight requests may run after the stop signal.
     pub drain_time_max: Duration,
-    /// The number of threads that serve client connections, including the node's own. Other listeners and [`serve`](super::serve) use only
-    /// the caller's thread.
+    /// The number of threads that serve client connections, apart from the node's own. With one, the node's thread serves them. Other
+    /// listeners and [`serve`](super::serve) use only the caller's thread.
     pub threads: usize,
 }
 

@@ -104,16 +104,9 @@ pub struct Dispatch {
 }
 
 impl Dispatch {
-    /// Starts the client threads. They exit when the last listener that shares them is dropped.
-    pub fn for_clients(service: impl Http2Service + 'static, threads: usize) -> io::Result<Self> {
-        Ok(Self {
-            interceptor: ConnectionInterceptor::default(),
-            uses_reserve: false,
-            withholds_preface: false,
-            http2_service: Some(Arc::new(service)),
-            threads: Arc::new(ClientThreads::start(threads)?),
-            open_count: Arc::default(),
-        })
+    /// Dispatches the connections of clients to these threads.
+    pub fn for_clients(service: impl Http2Service + 'static, threads: Arc<ClientThreads>) -> Self {
+        Self { http2_service: Some(Arc::new(service)), threads, ..Self::default() }
     }
 
     /// Dispatches to another service on the same threads, and within the same limit of connections.
@@ -193,21 +186,7 @@ where
             let connection =
                 Connection { interceptor: dispatch.interceptor.clone(), http2_service: dispatch.http2_service.clone(), ..connection };
             let service = service.clone();
-            let (runtime, scheduler) = dispatch.threads.next_thread();
-            match runtime {
-                None => tasks.spawn(connection.run_on(scheduler, stream, service)),
-                Some(runtime) => {
-                    // Re-register the socket, because it only wakes the runtime that it is registered with.
-                    let stream = stream.into_std();
-                    let task = async move {
-                        match stream.and_then(TcpStream::from_std) {
-                            Ok(stream) => connection.run_on(scheduler, stream, service).await,
-                            Err(error) => tracing::warn!(%error, "cannot move a connection to its thread; closing it"),
-                        }
-                    };
-                    tasks.spawn_on(task, runtime)
-                }
-            };
+            dispatch.threads.spawn_scheduled(&mut tasks, stream, move |stream, scheduler| connection.run_on(scheduler, stream, service));
         } else if excess <= share_of_reserve(REJECTED_CONNECTIONS_MAX) {
             let scheduler = dispatch.threads.listener_scheduler();
             tasks.spawn(async move {

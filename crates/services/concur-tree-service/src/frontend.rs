@@ -10,7 +10,7 @@ use crate::handle::{Hosting, TreeHandle};
 use crate::login::{LoginGate, LoginVerifier};
 use crate::options::TreeOptions;
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-use concur_http::{DescriptorCharge, ListenError, ListenHosts, Listeners, descriptor_budget};
+use concur_http::{ClientThreads, DescriptorCharge, ListenError, ListenHosts, Listeners, descriptor_budget};
 use concur_node::{AccessMode, DirectoryHandle, Frontend, FrontendContext, GroupEntry, Groups, NodeError};
 use concur_tls::{ServerTls, Stream};
 use concur_tree::Identity;
@@ -37,6 +37,13 @@ const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The frontend that serves every tree of a node to ZooKeeper's clients.
 #[derive(Debug)]
 pub struct ZooKeeperFrontend {
+    ports: Arc<TreePorts>,
+    threads: Arc<ClientThreads>,
+}
+
+/// What the ports of all trees and their connections share.
+#[derive(Debug)]
+struct TreePorts {
     hosts: ListenHosts,
     tls: Option<Arc<ServerTls>>,
     verifier: Arc<dyn LoginVerifier>,
@@ -64,17 +71,19 @@ impl ZooKeeperFrontend {
         tls: Option<Arc<ServerTls>>,
         trees: &BTreeMap<String, TreeOptions>,
         verifier: Arc<dyn LoginVerifier>,
+        threads: Arc<ClientThreads>,
     ) -> Result<Self, NodeError> {
         // The ports open later, but a wrong address should fail the start.
         drop(Listeners::bind(trees.values().flat_map(|tree| &tree.listen).map(String::as_str), tls.as_ref())?);
         // A quarter stays for the other frontends.
         let slot_count = descriptor_budget() / 4 * 3;
         let slots = Arc::new(Semaphore::new(slot_count.min(Semaphore::MAX_PERMITS)));
-        Ok(Self { hosts, tls, verifier, slots, large_frame_memory: Arc::new(Semaphore::new(LARGE_FRAME_MEMORY_BYTES)) })
+        let large_frame_memory = Arc::new(Semaphore::new(LARGE_FRAME_MEMORY_BYTES));
+        Ok(Self { ports: Arc::new(TreePorts { hosts, tls, verifier, slots, large_frame_memory }), threads })
     }
 
     /// Follows the groups and their settings until `close_signal`.
-    async fn run(self: Arc<Self>, groups: Groups, directory: DirectoryHandle, mut close_signal: watch::Receiver<bool>) {
+    async fn run(self, groups: Groups, directory: DirectoryHandle, mut close_signal: watch::Receiver<bool>) {
         let (mut group_changes, mut served_trees, mut tasks) = (groups.subscribe(), Vec::<ServedTree>::new(), JoinSet::new());
         loop {
             let mut previous_trees = std::mem::take(&mut served_trees);
@@ -92,7 +101,7 @@ impl ZooKeeperFrontend {
                     None => {
                         let (keep_open, revocation) = watch::channel(());
                         let hosting = Arc::new(Hosting { group: group.clone(), directory: directory.clone() });
-                        tasks.spawn(self.clone().serve_while_member(tree, hosting, port, revocation));
+                        tasks.spawn(self.ports.clone().serve_while_member(tree, hosting, port, self.threads.clone(), revocation));
                         served_trees.push(ServedTree { group, port, _keep_open: keep_open });
                     }
                 }
@@ -107,13 +116,16 @@ impl ZooKeeperFrontend {
         drop(served_trees);
         while tasks.join_next().await.is_some() {}
     }
+}
 
+impl TreePorts {
     /// Listens whenever this node is a member, until the sender of `revocation` is dropped.
     async fn serve_while_member(
         self: Arc<Self>,
         tree: TreeHandle,
         hosting: Arc<Hosting>,
         port: Option<u16>,
+        threads: Arc<ClientThreads>,
         mut revocation: watch::Receiver<()>,
     ) {
         let (mut availability, mut connections, mut own_error) = (tree.availability(), JoinSet::new(), None);
@@ -126,7 +138,7 @@ impl ZooKeeperFrontend {
             while availability.wait_for(|availability| availability.has_open_port()).await.is_ok() {
                 let listen = async {
                     let acceptors = self.bind_with_retry(&tree, &hosting.group, port, &mut own_error).await;
-                    self.accept_all(&acceptors, &tree, &mut connections).await;
+                    self.accept_all(&acceptors, &tree, &threads, &mut connections).await;
                 };
                 tokio::select! {
                     _ = availability.wait_for(|availability| !availability.has_open_port()) => {}
@@ -189,7 +201,13 @@ impl ZooKeeperFrontend {
         listeners.into_tcp_sockets().into_iter().map(register).collect()
     }
 
-    async fn accept_all(self: &Arc<Self>, acceptors: &[Acceptor], tree: &TreeHandle, connections: &mut JoinSet<()>) {
+    async fn accept_all(
+        self: &Arc<Self>,
+        acceptors: &[Acceptor],
+        tree: &TreeHandle,
+        threads: &ClientThreads,
+        connections: &mut JoinSet<()>,
+    ) {
         let _listener_charges = Vec::from_iter(acceptors.iter().map(|_| DescriptorCharge::acquire()));
         let (mut turns, mut warned_at) = (acceptors.iter().cycle(), None::<Instant>);
         let mut warn = |reason: &dyn std::fmt::Display| {
@@ -211,7 +229,10 @@ impl ZooKeeperFrontend {
             let charge = DescriptorCharge::acquire();
             match (result, self.slots.clone().try_acquire_owned()) {
                 (Ok((stream, address)), Ok(slot)) if charge.excess() == 0 => {
-                    drop(connections.spawn(self.clone().serve(tree.clone(), stream, address, tls.clone(), slot, charge)))
+                    let ports = self.clone();
+                    let tree = tree.clone();
+                    let tls = tls.clone();
+                    threads.spawn(connections, stream, move |stream| ports.serve(tree, stream, address, tls, slot, charge));
                 }
                 (Ok((_, address)), _) => {
                     warn(&format_args!("{address}: the connections have used up their share of the open file limit; raise that limit"))
@@ -269,8 +290,8 @@ impl ZooKeeperFrontend {
 
 impl Frontend for ZooKeeperFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
-        context.monitor.watch_certificate("client", self.tls.clone());
-        context.tasks.spawn(Arc::new(*self).run(context.groups.clone(), context.directory.clone(), context.close_signal));
+        context.monitor.watch_certificate("client", self.ports.tls.clone());
+        context.tasks.spawn(self.run(context.groups.clone(), context.directory.clone(), context.close_signal));
         Ok(())
     }
 }

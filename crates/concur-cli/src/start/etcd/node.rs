@@ -3,6 +3,7 @@
 use super::discovery;
 use super::flags::{self, Settings};
 use crate::start::serve::{self, NodeSpec, TransportArg};
+use crate::start::threads::ThreadArgs;
 use crate::terminal::exit::Failure;
 use clap::ValueEnum;
 use concur::{AuthOptions, Member, REQUEST_BYTES_MAX, Security, ServeOptions, System, TlsOptions, Version};
@@ -55,7 +56,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
     };
     let retention = serve::parse_retention(is_revision_mode, settings.text("auto-compaction-retention"), parse_go_duration)
         .map_err(Failure::into_message)?;
-    let options = ServeOptions {
+    let mut options = ServeOptions {
         data_dir: Some(data_dir),
         listen_peer: parse_address_flag(settings, "listen-peer-urls")?,
         listen_client: client_addresses,
@@ -95,6 +96,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         )?,
         ..ServeOptions::default()
     };
+    ThreadArgs::from_environment().map_err(Failure::into_message)?.apply(&mut options);
     warn_about_plaintext_listeners(&options);
     Ok(NodeSpec { system, name, options })
 }

@@ -33,9 +33,6 @@ pub(crate) struct FrontendArgs {
     /// Maximum operations in each list of a transaction of etcd's API, up to 4096
     #[arg(long, env = "CONCUR_MAX_TXN_OPS", value_name = "COUNT", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=4096))]
     max_txn_ops: u16,
-    /// Number of threads that serve client connections, including the main thread
-    #[arg(long = "serve-threads", env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub(super) threads: u16,
     /// Interval between keepalive pings on an idle connection; 0s disables them
     #[arg(long, env = "CONCUR_GRPC_KEEPALIVE_INTERVAL", value_parser = parse_interval, value_name = "TIME", default_value = "2h")]
     grpc_keepalive_interval: Duration,
@@ -68,7 +65,6 @@ impl FrontendArgs {
             ping_interval: self.grpc_keepalive_interval,
             ping_time_max: self.grpc_keepalive_timeout,
             ping_apart_min: self.grpc_keepalive_min_time,
-            threads: self.threads.into(),
             ..ServeLimits::default()
         };
         options.txn_ops_max = Some(self.max_txn_ops.into());

@@ -6,6 +6,7 @@ use super::import_record::{ImportRecord, reject_newer_data};
 use super::settings::{Settings, invalid};
 use super::{TREE_NAMESPACE, authentication, own_host, tls};
 use crate::start::serve::{self, NodeSpec};
+use crate::start::threads::ThreadArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::text_file;
 use concur::zookeeper::{ServerConfig, Settings as TreeSettings, TreeOptions};
@@ -84,7 +85,7 @@ impl ServerSpec {
         let has_plaintext_client_port = tree.listen.iter().any(|address| !concur_tls::is_tls(address));
         tls::note_plaintext_ports(settings, has_plaintext_client_port, peer_listener.is_some() && !uses_peer_tls);
         let system = System { security: tls::security(settings, uses_client_tls, uses_peer_tls)?, ..base_system(settings, &tree.server)? };
-        let options = ServeOptions {
+        let mut options = ServeOptions {
             data_dir: Some(data_dir.join(DATA_SUBDIRECTORY)),
             listen_client: Vec::from_iter(native.as_ref().map(|(address, scheme)| format!("{scheme}{address}"))),
             listen_metrics: metrics_listeners(settings)?,
@@ -98,6 +99,8 @@ impl ServerSpec {
             },
             ..ServeOptions::default()
         };
+        ThreadArgs::from_environment()?.apply(&mut options);
+
         // To the operators of another machine, a loopback address would name their own server.
         let is_one_machine = ensemble.servers.values().all(|server| server.peer.is_loopback());
         let advertised_native = native.filter(|(address, _)| is_one_machine || !address.is_loopback());
