@@ -90,7 +90,7 @@ impl NodeMetrics {
     }
 
     /// Appends the metrics to an OpenMetrics exposition, followed by its end marker.
-    pub(crate) fn encode(&self, text_buffer: &mut String, scrape: &Scrape<'_>, in_flight_bytes: usize) -> fmt::Result {
+    pub(crate) fn encode(&self, text_buffer: &mut String, scrape: &Scrape, in_flight_bytes: usize) -> fmt::Result {
         self.process.refresh();
         self.in_flight_bytes.set(in_flight_bytes as u64);
         text::encode_registry(text_buffer, &self.registry)?;

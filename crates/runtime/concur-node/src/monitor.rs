@@ -49,6 +49,8 @@ pub struct Monitor {
     metrics: Arc<NodeMetrics>,
     pub(crate) certificates: CertificateWatch,
     budget: Arc<InFlightBudget>,
+    /// Scrapes are encoded one at a time, so that they cannot start many threads.
+    encoding_turn: Arc<tokio::sync::Mutex<()>>,
     region: Arc<str>,
     check_timeout: Duration,
     is_redacted: bool,
@@ -73,6 +75,7 @@ impl Monitor {
             metrics,
             certificates: CertificateWatch::default(),
             budget,
+            encoding_turn: Arc::default(),
             region: "".into(),
             check_timeout,
             is_redacted: false,
@@ -144,26 +147,36 @@ impl Monitor {
 
     /// Responds with a frontend's metrics followed by the node's. `frontend_metrics` is OpenMetrics text without its end marker, and
     /// `headers` are the request's.
-    pub async fn metrics_response(&self, mut frontend_metrics: String, headers: &HeaderMap) -> Response<Body> {
+    pub async fn metrics_response(&self, frontend_metrics: String, headers: &HeaderMap) -> Response<Body> {
+        let is_open_metrics = headers.get(ACCEPT).is_some_and(|accept| accept.to_str().is_ok_and(|text| text.contains("openmetrics-text")));
         let scrape = self.scrape().await;
         self.metrics.rebuilt_seconds.set(self.rebuilt_seconds().unwrap_or(0));
-        if self.metrics.encode(&mut frontend_metrics, &scrape, self.budget.used_bytes()).is_err() {
-            return text_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, "cannot encode the metrics\n");
-        }
-        if headers.get(ACCEPT).is_some_and(|accept| accept.to_str().is_ok_and(|accept| accept.contains("openmetrics-text"))) {
-            text_response(StatusCode::OK, OPEN_METRICS_CONTENT_TYPE, frontend_metrics)
-        } else {
-            text_response(StatusCode::OK, PROMETHEUS_CONTENT_TYPE, from_open_metrics(&frontend_metrics))
+
+        // With hundreds of namespaces, encoding takes tens of milliseconds, for which no request should wait.
+        let turn = self.encoding_turn.clone().lock_owned().await;
+        let metrics = self.metrics.clone();
+        let in_flight_bytes = self.budget.used_bytes();
+        let encode = move || {
+            let _turn = turn;
+            let mut text = frontend_metrics;
+            metrics.encode(&mut text, &scrape, in_flight_bytes).ok()?;
+            Some(if is_open_metrics { text } else { from_open_metrics(&text) })
+        };
+
+        let content_type = if is_open_metrics { OPEN_METRICS_CONTENT_TYPE } else { PROMETHEUS_CONTENT_TYPE };
+        match tokio::task::spawn_blocking(encode).await {
+            Ok(Some(text)) => text_response(StatusCode::OK, content_type, text),
+            _ => text_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, "cannot encode the metrics\n"),
         }
     }
 
-    async fn scrape(&self) -> Scrape<'_> {
+    async fn scrape(&self) -> Scrape {
         let entries = self.groups.all_with_directory();
         let statuses = join_all(entries.iter().map(|group| timeout(self.check_timeout, group.any_handle().status())));
         let snapshot = async { timeout(self.check_timeout, self.directory.as_ref()?.0.control.snapshot()).await.ok()?.ok() };
         let (statuses, snapshot) = join(statuses, snapshot).await;
 
-        let mut scrape = Scrape { region: &self.region, ..Scrape::default() };
+        let mut scrape = Scrape { region: self.region.clone(), ..Scrape::default() };
         if let Some((directory, snapshot)) = self.directory.as_ref().zip(snapshot.as_ref()) {
             scrape.unreachable = self.unreachable_namespaces(directory, snapshot);
             let certificates = self.certificates.read(&directory.0.node.config.dialer).await;

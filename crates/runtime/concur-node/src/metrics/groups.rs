@@ -12,6 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 /// The gauges of a state machine that the alerts need, and that therefore remain for a redacted namespace.
@@ -21,8 +22,8 @@ type Labels = Vec<(&'static str, String)>;
 
 /// The state of a node's groups at one scrape.
 #[derive(Default)]
-pub(crate) struct Scrape<'a> {
-    pub(crate) region: &'a str,
+pub(crate) struct Scrape {
+    pub(crate) region: Arc<str>,
     pub(crate) groups: Vec<GroupSample>,
     /// The labels of the namespaces of whose voters this node reaches no quorum.
     pub(crate) unreachable: Vec<String>,
@@ -66,8 +67,8 @@ struct GroupMetrics {
     fractions: Families<Gauge<f64, AtomicU64>>,
 }
 
-pub(super) fn registry(scrape: &Scrape<'_>, epoch_totals: &mut BTreeMap<GroupId, EpochTotals>) -> Registry {
-    let (mut metrics, region) = (GroupMetrics::default(), ("region", scrape.region.to_owned()));
+pub(super) fn registry(scrape: &Scrape, epoch_totals: &mut BTreeMap<GroupId, EpochTotals>) -> Registry {
+    let (mut metrics, region) = (GroupMetrics::default(), ("region", scrape.region.to_string()));
     for sample in &scrape.groups {
         let labels = vec![("namespace", sample.label.clone()), ("strategy", sample.status.strategy.into()), region.clone()];
         metrics.add_consensus(&sample.status, &labels);
