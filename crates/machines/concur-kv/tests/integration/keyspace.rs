@@ -126,6 +126,19 @@ fn revalidation_confirms_a_read_only_while_its_range_is_unchanged() {
 }
 
 #[test]
+fn revalidation_sees_a_deletion_among_many_other_changes() {
+    let mut store = TestStore::new();
+    let revision = store.set("a/1", "old");
+    for _ in 0..2000 {
+        store.set("b", "");
+    }
+    assert!(is_confirmed(&store, revision), "only another key has changed");
+
+    store.delete(delete("a/1", ""));
+    assert!(!is_confirmed(&store, revision), "a key was deleted");
+}
+
+#[test]
 fn revalidation_is_a_query_but_never_a_command() {
     assert_eq!(Query::from_bytes(&revalidation(7).to_bytes()).unwrap(), revalidation(7));
     assert!(Command::from_bytes(&Command::Read(revalidation(7)).to_bytes()).is_err());
