@@ -48,6 +48,8 @@ causes! {
     PrimaryNotHosted "primary_not_hosted" "etcd's API does not serve the primary namespace on this node.";
     HistoryMismatch "history_mismatch" "The read token is from another cluster, or from before a restore.";
     Compacted "compacted" "The revision is no longer in the history.";
+    NoTimeline "no_timeline" "The store records no times yet.";
+    AmbiguousTime "ambiguous_time" "A clock has stepped back, so the time names several revisions.";
     LeaseNotFound "lease_not_found" "The lease has ended, or never existed.";
     LeaseExists "lease_exists" "A lease has this id already.";
     StaleSequencer "stale_sequencer" "The sequencer is not that of the election's current leader.";

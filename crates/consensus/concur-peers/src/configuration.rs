@@ -48,7 +48,7 @@ const REMOVED_MAX: usize = 32;
 /// | 6 | provisional epochs; the gaps of restores; quorum reads under a leader, and direct votes; snapshot locks, turns and guards; moved shards; typed machines' callers, key orders and check of stored options; sleep; sparse ticks; strict access; engine format 3 |
 /// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory; large parts and TTLs; erasures with a deadline; receipts in restore gaps |
 /// | 8 | zones and their regions; placement by geography; tie-breaks between two regions; local reads |
-/// | 9 | dates that one wrong clock cannot advance; closed clusters and open namespaces; timeouts by a group's own distances; announced stops |
+/// | 9 | dates that one wrong clock cannot advance; closed clusters and open namespaces; timeouts by a group's own distances; announced stops; the timelines of stores, with erasures that spare other history, operators as authors, and guards by revision |
 ///
 /// Levels up to 8 are released, so their features are final. New replicated behaviour belongs to level 9.
 pub const FEATURE_LEVEL: u32 = 9;

@@ -4,7 +4,7 @@
 //! Auth requests use version 2, all others version 1.
 
 use crate::auth::{Account, AuthCommand, COMMAND_ACCOUNT_TAG, QUERY_ACCOUNT_TAG, put_account};
-use crate::{LeaseId, Revision};
+use crate::{HistoryQuery, LeaseId, Revision};
 use bytes::Bytes;
 use concur_base::wire::put_varint;
 use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
@@ -87,8 +87,8 @@ pub enum Command {
         /// The command.
         command: Box<Command>,
     },
-    /// Deletes a key or a range of keys, and removes the store's whole history before it completes. The reply is that of a delete. Below
-    /// feature level 4 it is rejected as malformed.
+    /// Deletes a key or a range of keys, and removes their history before it completes. A store without a [timeline](crate::SetHistory)
+    /// removes its whole history. The reply is that of a delete. Below feature level 4 it is rejected as malformed.
     Erase {
         /// The key, or the start of the range; never empty.
         key: Bytes,
@@ -150,6 +150,8 @@ pub enum Query {
         /// The revision of the earlier read.
         revision: Revision,
     },
+    /// A page of the versions between two times or revisions.
+    History(Box<HistoryQuery>),
     /// A query with the account that sent it. It cannot contain another account.
     As {
         /// The sender.
@@ -550,8 +552,8 @@ impl Command {
             (FORMAT, 11) => Self::SetQuota { quota_bytes: Wire::get(r)? },
             (FORMAT, 12) => Self::Forget,
             (FORMAT, 13) => match Query::decode_nested(r, false)? {
-                // Members of every release must agree on a logged command, and some cannot decode this query.
-                Query::Revalidate { .. } => return Err(Malformed { what: "query" }),
+                // Members of every release must agree on a logged command, and some cannot decode these queries.
+                Query::Revalidate { .. } | Query::History(_) => return Err(Malformed { what: "query" }),
                 query => Self::Read(query),
             },
             (FORMAT, ERASE_TAG) => Self::Erase { key: Wire::get(r)?, range_end: Wire::get(r)? },
@@ -587,6 +589,7 @@ impl Wire for Query {
             Self::Roles => out.push(10),
             Self::AuthStatus => out.push(11),
             Self::Revalidate { key, range_end, revision } => put_tagged(13, &(key.clone(), range_end.clone(), *revision), out),
+            Self::History(history) => put_tagged(14, history, out),
             Self::As { .. } => {}
         }
     }
@@ -607,6 +610,7 @@ impl Query {
             (FORMAT, 5) => Self::Status,
             (FORMAT, 6) => Self::HashAt { revision: Wire::get(r)? },
             (FORMAT, 13) => Self::Revalidate { key: Wire::get(r)?, range_end: Wire::get(r)?, revision: Wire::get(r)? },
+            (FORMAT, 14) => Self::History(Wire::get(r)?),
             (FORMAT_AUTH, 7) => Self::User { name: Wire::get(r)? },
             (FORMAT_AUTH, 8) => Self::Users,
             (FORMAT_AUTH, 9) => Self::Role { name: Wire::get(r)? },

@@ -6,6 +6,7 @@
 //! A version is removed if a newer version of its key is at or below the compacted revision. A tombstone is removed if it is below that
 //! revision. A tombstone *at* the compacted revision stays, because a watch that starts there must see the delete.
 
+use crate::index::Version;
 use crate::store::Store;
 use crate::{Kv, KvError, Ordering, Record, Revision};
 
@@ -74,6 +75,7 @@ impl Store {
     pub(crate) fn compact(&mut self, revision: Revision) {
         let first_revision = self.first_revision();
         self.compacted_revision = revision;
+        self.timeline.compact(revision);
         // An unfinished compaction resumes at the revision that it had reached.
         self.compaction_cursor = (first_revision <= revision).then_some((first_revision, 0));
     }
@@ -106,6 +108,7 @@ impl Store {
             } else {
                 self.compaction_cursor = None;
                 self.log_read_ahead.clear();
+                self.timeline.marks.drop_before(revision);
             }
         }
     }
@@ -118,15 +121,21 @@ impl Store {
         while let Some(superseded_version) = self.keys.get_mut(key).and_then(|versions| versions.pop_before(bound)) {
             self.discard_version(key, &superseded_version);
         }
-        if is_below_compacted && record.is_delete() {
-            let tombstone = match self.keys.get_mut(key).and_then(|versions| versions.pop_before((revision, sub_revision + 1))) {
-                Some(version) => Some(version),
-                None => self.keys.remove(key).map(|versions| versions.latest),
-            };
-            if let Some(tombstone) = tombstone {
-                assert_eq!(tombstone.id(), (revision, sub_revision), "the tombstone is the oldest version left");
-                self.discard_version(key, &tombstone);
-            }
+        if is_below_compacted
+            && record.is_delete()
+            && let Some(tombstone) = self.pop_tombstone(key, (revision, sub_revision))
+        {
+            self.discard_version(key, &tombstone);
         }
+    }
+
+    /// Takes a key's oldest version, which must be this tombstone, out of the index. The key goes too if it has no later version.
+    pub(crate) fn pop_tombstone(&mut self, key: &[u8], (revision, sub_revision): (Revision, u64)) -> Option<Version> {
+        let tombstone = match self.keys.get_mut(key)?.pop_before((revision, sub_revision + 1)) {
+            Some(version) => version,
+            None => self.keys.remove(key)?.latest,
+        };
+        assert_eq!(tombstone.id(), (revision, sub_revision), "the tombstone is the oldest version left");
+        Some(tombstone)
     }
 }

@@ -96,22 +96,10 @@ impl CostEstimate<'_> {
         }
     }
 
-    /// A further page of a list visits its own keys, including deleted ones, and twice those since the previous page.
+    /// A query that continues from a cursor visits only a part of its range.
     fn add_page(&mut self, range: &RangeQuery) {
-        let is_page = range.limit > 0 && range.is_in_default_order() && range.sort_target == SortTarget::Key && !range.is_filtered();
-        let store = &self.kv.store;
-        match is_page.then(|| store.count_cursors.previous_key(&range.key, &range.range_end, range.read_revision())).flatten() {
-            Some(previous_key) => {
-                let (mut keys, mut live_count) = (store.keys.range(&range.key, &range.range_end), 0);
-                while self.ns <= self.ns_max
-                    && live_count <= range.limit
-                    && let Some((_, versions)) = keys.next()
-                {
-                    live_count += i64::from(versions.live_at(range.read_revision()).is_some());
-                    self.ns += KEY_NS;
-                }
-                self.add_keys(&previous_key, &range.key, 2 * KEY_NS);
-            }
+        match self.kv.store.shortcut_visit_count(range, self.ns_max / KEY_NS) {
+            Some(visit_count) => self.ns += visit_count * if range.is_filtered() { PROCESSED_KEY_NS } else { KEY_NS },
             None => self.add_range(range),
         }
     }

@@ -1,10 +1,15 @@
 //! Erasure, which deletes keys and leaves no trace of them in the replicated state.
 //!
-//! A compaction keeps the tombstones at its own revision, and a tombstone has the key's name. So the deletes take one revision, an empty
-//! revision follows, and the history is compacted to that one. With per-key ordering there is no history, and all tombstones are purged.
-//! Either removal is complete when the command is.
+//! A watch that starts at the oldest readable revision gets its tombstones, and a tombstone has the key's name. So the deletes take one
+//! revision, and an empty revision follows, below which reads and watches fail as compacted. A store with a timeline then
+//! [removes](removal) the versions of the erased keys. One without compacts its whole history, as earlier releases do. With per-key
+//! ordering there is no history, and all tombstones are purged. Each removal is complete when the command is.
 //!
 //! The replica then replaces the session replies that have an erased key, and the store deletes its stored index and writes it again.
+
+mod removal;
+
+pub(crate) use removal::{ErasedRange, Removal};
 
 use crate::budget::Budget;
 use crate::command::{Command, DeleteRange, Op};
@@ -67,6 +72,12 @@ impl Kv {
         (tombstones.first()?.revision() == revision && revision.next() == self.compacted()).then_some(tombstones)
     }
 
+    /// Whether an erasure has followed a revision that is not compacted, even if it still waits for its purge.
+    pub(crate) fn has_erasure_after(&self, revision: Revision) -> bool {
+        let queued_revision = self.erasure_queue.unpurged().next_back().map(|erasure| erasure.revision);
+        self.store.timeline.erased_revision().max(queued_revision) > Some(revision)
+    }
+
     /// Applies an erasure in one call.
     pub(crate) fn erase(&mut self, key: &Bytes, range_end: &Bytes, budget: &mut Budget) -> Reply {
         let mut job = Job::for_erasure(key, range_end);
@@ -80,24 +91,28 @@ impl Kv {
     /// Follows the deletes of an erasure. Returns the step that removes the history.
     pub(crate) fn begin_erasure(&mut self, command: &Command) -> Step {
         self.store.commit_revision();
-        // No history remains, so the erasures with a deadline are purged too.
+        // The queue may name an erased key, and readers lose the revisions of its erasures anyway. So those are purged too.
         let mut ranges = self.erasure_queue.mark_purged(u64::MAX);
         if let Command::Erase { key, range_end } = command {
-            ranges.push((key.clone(), range_end.clone()));
+            ranges.push(ErasedRange { key: key.clone(), range_end: range_end.clone(), revision: self.store.revision.next() });
         }
-        self.forget_ranges(ranges);
+        self.forget_ranges(&ranges);
         if self.store.ordering == Ordering::PerKey {
             return Step::PurgeTombstones(Vec::new());
         }
         let tombstones = &self.store.written_records;
         self.last_erasure.tombstones = if tombstones.len() <= SLICE_KEYS_MAX { tombstones.clone() } else { Vec::new() };
         self.store.commit_empty_revision();
+        if self.store.timeline.is_started() {
+            return Step::RemoveVersions(Removal::begin(ranges, &mut self.store));
+        }
         self.store.compact(self.store.revision);
         Step::FinishCompaction
     }
 
     /// Drops what may name the keys of these ranges outside the history: the stored index, cursors, reservations and session replies.
-    pub(crate) fn forget_ranges(&mut self, ranges: Vec<(Bytes, Bytes)>) {
+    pub(crate) fn forget_ranges(&mut self, ranges: &[ErasedRange]) {
+        let ranges: Vec<_> = ranges.iter().map(|range| (range.key.clone(), range.range_end.clone())).collect();
         self.is_summary_dirty = true;
         self.store.count_cursors = CountCursors::default();
         self.index_writer.iter_mut().for_each(IndexWriter::discard_parts);

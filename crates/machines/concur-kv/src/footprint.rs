@@ -24,6 +24,9 @@ pub fn footprint(command: &Command, ordering: Ordering) -> Footprint {
         (_, Command::Read(Query::Revalidate { key, range_end, .. })) => {
             Footprint::Spans { reads: vec![key_span(key, range_end)], writes: Vec::new() }
         }
+        (_, Command::Read(Query::History(history))) if history.reads_current_keys() => {
+            Footprint::Spans { reads: vec![key_span(&history.key, &history.range_end)], writes: Vec::new() }
+        }
         (_, Command::Read(_)) => full_read_footprint(),
         (Ordering::Total, _) => Footprint::Everything,
         (Ordering::PerKey, Command::Put(put)) => Footprint::write(put.key.clone()),

@@ -3,6 +3,15 @@
 //! A watch that starts at an uncompacted revision reads the log: [`Kv::changes_between`] iterates over it by revision, first on disk and
 //! then in memory. [`Kv::applied`] returns the changes of the last command, which is all the history that exists with per-key ordering. The
 //! watch hub tracks the watchers and orders their responses.
+//!
+//! A [`HistoryQuery`] reads the same history by key, from the index.
+
+mod cursor;
+mod page;
+mod query;
+mod queued;
+
+pub use query::{HISTORY_TRANSACTIONS_MAX, HistoryBound, HistoryError, HistoryPage, HistoryQuery, KeyHistory};
 
 use crate::index::Version;
 use crate::store::{RevisionRecords, Store};
@@ -49,28 +58,11 @@ impl Kv {
         Ok(self.revision_range(from, to)?.map(Revision).map(move |revision| RevisionChanges { revision, records: records(revision) }))
     }
 
-    /// Whether it is certain that no key of a range has been written or deleted after a revision.
-    pub(crate) fn is_unchanged_since(&self, key: &[u8], range_end: &[u8], revision: Revision) -> Result<bool, KvError> {
-        if self.store.ordering == Ordering::PerKey {
-            return Err(KvError::OrderedPerKey);
-        }
-        if key.is_empty() {
-            return Err(KvError::EmptyKey);
-        }
-        if revision == self.store.revision {
-            return Ok(true);
-        }
-
-        // The index keeps a deleted key until a compaction passes its deletion.
-        let has_all_changes = (self.store.compacted_revision..self.store.revision).contains(&revision);
-        Ok(has_all_changes && self.store.keys.range(key, range_end).all(|(_, versions)| versions.latest.revision <= revision))
-    }
-
     fn revision_range(&self, from: Revision, to: Revision) -> Result<Range<i64>, KvError> {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);
         }
-        if from < self.store.compacted_revision {
+        if from < self.store.oldest_readable_revision() {
             return Err(KvError::Compacted);
         }
         Ok(from.max(self.store.first_revision()).0..to.min(self.store.revision).next().0)
@@ -88,7 +80,7 @@ impl Kv {
 
     fn previous_version(&self, record: &Record) -> Option<&Version> {
         let previous_revision = Revision(record.revision().0 - 1);
-        if self.store.ordering == Ordering::PerKey || record.is_create() || previous_revision < self.store.compacted_revision {
+        if self.store.ordering == Ordering::PerKey || record.is_create() || previous_revision < self.store.oldest_readable_revision() {
             return None;
         }
         self.store.keys.get(record.key())?.at_revision(previous_revision).filter(|version| !version.is_delete())

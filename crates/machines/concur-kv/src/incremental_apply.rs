@@ -74,7 +74,7 @@ impl Kv {
                 return Some(if let Command::Read(_) = job.command { Reply::Read(Answer::Refused(error)) } else { Reply::Refused(error) });
             }
             if let Some(remaining_step) = self.run_step(step, job, budget) {
-                let ends_slice = matches!(remaining_step, Step::FinishCompaction | Step::PurgeTombstones(_));
+                let ends_slice = matches!(remaining_step, Step::RemoveVersions(_) | Step::FinishCompaction | Step::PurgeTombstones(_));
                 job.steps.push_front(remaining_step);
                 if ends_slice {
                     break;
@@ -119,6 +119,12 @@ impl Kv {
             }
             Step::ExpireLease(..) => {}
             Step::BeginErasure => return Some(self.begin_erasure(&job.command)),
+            Step::RemoveVersions(mut removal) => {
+                if !removal.advance(&mut self.store, SLICE_KEYS_MAX) {
+                    return Some(Step::RemoveVersions(removal));
+                }
+                self.store.drop_compacted_empty_revisions();
+            }
             Step::FinishCompaction => {
                 self.continue_compaction(SLICE_KEYS_MAX);
                 self.store.drop_compacted_empty_revisions();

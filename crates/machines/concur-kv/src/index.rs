@@ -7,11 +7,12 @@
 //! allocated once.
 
 mod key;
+mod reverse;
 
 use self::key::{Fence, compare_keys, prefetch};
 use crate::hash::hash;
 use crate::record::{RECORD_OVERHEAD_BYTES, RecordView};
-use crate::{LeaseId, Revision};
+use crate::{LeaseId, Record, Revision};
 use concur_base::Malformed;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -24,7 +25,7 @@ const GROWTH_KEYS: usize = 8;
 /// A run of this length is expected to continue.
 const RUN_KEYS_MIN: usize = 16;
 
-/// The index's metadata for a [`Record`](crate::Record).
+/// The index's metadata for a [`Record`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) revision: Revision,
@@ -69,7 +70,12 @@ impl Version {
     /// The length of the value. This version of `key` must not be a tombstone.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
         let numbers = [self.revision.0, i64::from(self.sub_revision), self.create_revision.0, self.version, self.lease.0];
-        crate::Record::value_bytes(self.record_bytes(), numbers, key.len())
+        Record::value_bytes(self.record_bytes(), numbers, key.len())
+    }
+
+    /// Its contribution to the size of the live keys, while it is its key's latest version.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        if self.is_delete() { 0 } else { self.size_bytes() }
     }
 
     /// The size that counts towards the quota.
@@ -113,6 +119,14 @@ impl Versions {
     /// The version with exactly this id.
     pub(crate) fn find(&self, version_id: (Revision, u64)) -> Option<&Version> {
         self.latest_up_to(version_id).filter(|version| version.id() == version_id)
+    }
+
+    /// The version that precedes the one with this id.
+    pub(crate) fn before(&self, (revision, sub_revision): (Revision, u64)) -> Option<&Version> {
+        match sub_revision.checked_sub(1) {
+            Some(previous_sub_revision) => self.latest_up_to((revision, previous_sub_revision)),
+            None => self.at_revision(Revision(revision.0 - 1)),
+        }
     }
 
     fn latest_up_to(&self, version_id: (Revision, u64)) -> Option<&Version> {
@@ -198,6 +212,11 @@ impl Index {
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
         let (leaf, search_result) = self.find(key);
         search_result.ok().map(|position| &leaf.versions[position])
+    }
+
+    /// The entry of a record, unless a compaction or an erasure has removed it.
+    pub(crate) fn find_version(&self, record: &Record) -> Option<&Version> {
+        self.get(record.key())?.find(record.version_id())
     }
 
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Versions> {

@@ -2,6 +2,7 @@
 
 use crate::LeaseId;
 use crate::command::{Command, DeleteRange, DueLease, Op, Txn};
+use crate::erasure::Removal;
 use crate::reply::{DeleteReply, OpReply};
 use std::collections::{VecDeque, btree_set};
 
@@ -30,8 +31,10 @@ pub(crate) enum Step {
     ExpireLease(DueLease, u64),
     /// The remaining keys of a revoked lease.
     DeleteLeaseKeys(btree_set::IntoIter<Box<[u8]>>),
-    /// Closes the revision of an erasure's deletes, and compacts the history beyond it.
+    /// Closes the revision of an erasure's deletes, and begins to remove the history of its keys.
     BeginErasure,
+    /// Removes the versions of the erased keys.
+    RemoveVersions(Removal),
     /// Removes the compacted versions.
     FinishCompaction,
     /// With per-key ordering, removes the tombstones from this key on.

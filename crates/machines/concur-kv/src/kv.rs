@@ -84,8 +84,13 @@ impl Kv {
         self.store.revision
     }
 
-    /// The oldest readable revision; 0 or less if nothing was compacted.
+    /// The revision below which reads and watches fail as compacted; 0 or less if there is none. An erasure raises it too.
     pub fn compacted(&self) -> Revision {
+        self.store.oldest_readable_revision()
+    }
+
+    /// The revision of the last compaction, from which a [`HistoryQuery`](crate::HistoryQuery) can read; 0 or less if there was none.
+    pub fn history_start(&self) -> Revision {
         self.store.compacted_revision
     }
 
@@ -112,6 +117,7 @@ impl Kv {
     }
 
     pub(crate) fn execute_with_budget(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
+        self.set_command_origin(command, time_ms);
         let reply = self.begin_command(command).map_err(Obstacle::into_error).and_then(|command| self.dispatch(command, time_ms, budget));
         self.end_command(matches!(command.split_account().1, Command::Read(_)));
         reply.unwrap_or_else(Reply::Refused)
@@ -167,6 +173,7 @@ impl Kv {
             Query::Range(range) => range.revision <= Revision::CURRENT,
             Query::Txn(txn) => !txn.compare.is_empty() || !txn.success.is_empty(),
             Query::Revalidate { .. } => true,
+            Query::History(history) => history.reads_current_keys(),
             _ => false,
         };
         let is_permitted = !self.auth.is_enabled() || self.authorise_query(account, query).is_ok();
@@ -225,7 +232,17 @@ impl Kv {
     /// Serves a query from the current state, if the account has the permission.
     pub fn answer_as(&self, account: &Account, query: &Query) -> Answer {
         let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
-        result.map_or_else(Answer::Refused, |()| self.answer(query))
+        result.map_or_else(Answer::Refused, |()| self.hide_authors(account, self.answer(query)))
+    }
+
+    /// Removes the names of authors from an answer, unless the account may see them.
+    fn hide_authors(&self, account: &Account, mut answer: Answer) -> Answer {
+        if let Answer::History(page) = &mut answer
+            && !self.auth.may_see_authors(account)
+        {
+            page.hide_names();
+        }
+        answer
     }
 
     /// Like [`answer_as`](Self::answer_as), but limits the response to `bytes_max`. A transaction that would take too long is refused
@@ -239,7 +256,7 @@ impl Kv {
         let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
         let result = result.and_then(|()| if let Query::Txn(txn) = query { self.check_txn_cost(txn) } else { Ok(()) });
         let answer = result.and_then(|()| self.try_serve_query(query, &mut budget)).unwrap_or_else(Answer::Refused);
-        if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(answer) }
+        if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(self.hide_authors(account, answer)) }
     }
 
     fn try_serve_query(&self, query: &Query, budget: &mut Budget) -> Result<Answer, KvError> {
@@ -271,6 +288,7 @@ impl Kv {
                 let revision = if self.is_unchanged_since(key, range_end, *revision)? { *revision } else { self.revision() };
                 Answer::Range(RangeAnswer { revision, ..RangeAnswer::default() })
             }
+            Query::History(history) => self.answer_history(history, budget),
             Query::As { .. } => return Err(KvError::Malformed),
         })
     }

@@ -71,6 +71,7 @@ impl ErasedRanges {
             Reply::DeleteRange(delete) => self.contains_any(&delete.prev_kvs),
             Reply::Txn(txn) | Reply::Read(Answer::Txn(txn)) => self.is_in_txn(txn),
             Reply::Read(Answer::Range(range)) => self.contains_any(&range.kvs),
+            Reply::Read(Answer::History(page)) => page.keys.iter().any(|history| self.contains(&history.key)),
             Reply::Read(Answer::Lease(lease)) => lease.keys.iter().any(|key| self.contains(key)),
             Reply::Read(
                 Answer::Refused(_)
@@ -80,7 +81,8 @@ impl ErasedRanges {
                 | Answer::Hash(_)
                 | Answer::Names { .. }
                 | Answer::Role { .. }
-                | Answer::Auth(_),
+                | Answer::Auth(_)
+                | Answer::HistoryRefused(_),
             )
             | Reply::Refused(_)
             | Reply::Done { .. }

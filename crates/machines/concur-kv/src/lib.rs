@@ -25,6 +25,9 @@
 //! from then on it caches the latest values and reads the others from the engine. A large store also stores its index there, so that it can
 //! start without reading its values ([`concur_base::StateMachine::resume`]).
 //!
+//! With total ordering, a *timeline* records the time and the author of each revision ([`SetHistory`]). A [`HistoryQuery`] reads the
+//! versions between two times.
+//!
 //! Users and roles are part of the replicated state ([`Auth`]). A command carries its sender's account, and the store checks permissions
 //! when it applies the command.
 //!
@@ -64,6 +67,8 @@ mod range;
 mod record;
 mod reply;
 mod retention;
+mod revalidation;
+pub mod revert;
 mod revision_bump;
 mod snapshot_loader;
 mod startup;
@@ -75,6 +80,7 @@ mod store_builder;
 mod stored_index;
 mod stored_state;
 mod successor_state;
+mod timeline;
 mod txn;
 #[doc(hidden)]
 pub mod usage;
@@ -87,16 +93,17 @@ pub use command::*;
 pub use config::{Config, Ordering, QUOTA_BYTES};
 pub use error::KvError;
 pub use footprint::footprint;
-pub use history::RevisionChanges;
+pub use history::{HISTORY_TRANSACTIONS_MAX, HistoryBound, HistoryError, HistoryPage, HistoryQuery, KeyHistory, RevisionChanges};
 pub use kv::Kv;
 pub use lease::ttl_min_s;
 pub use portable::{PortableEntry, PortableLease, PortableSummary, PortableVersion};
 pub use range::LazyRange;
 pub use record::{KeyValue, LeaseId, Record, Revision};
 pub use reply::*;
-pub use retention::{AutoCompaction, Retention};
+pub use retention::{AutoCompaction, HISTORY_FLOOR_MS, HistoryRetention, HistorySample, Retention};
 pub use revision_bump::RevisionBump;
 pub use stored_state::state_summary;
-pub use successor_state::{OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};
+pub use successor_state::{OFFLINE_REVISION_GAP, write_offline_successor_state, write_state_with_history, write_successor_state};
+pub use timeline::{Author, HISTORY_LEVEL, OldVersions, RevisionInfo, SetHistory, TimelineStatus, timeline_span};
 pub use validation::{LEASE_TTL_MAX_S, TXN_OPS_MAX, check, check_query, check_range, check_txn};
 pub use values::StoredValue;

@@ -1,17 +1,21 @@
 //! The storage quota and alarms.
 //!
-//! The quota counts records, leases, prepared parts and outcomes rather than disk usage, so all replicas reject the same commands. With total
-//! ordering, the store raises the alarm itself when a command does not fit. With per-key ordering it must not, because which of two
-//! independent writes fits would depend on their order. There, only a command can raise the alarm, which the acting leader proposes.
+//! The quota counts records, the timeline, leases, prepared parts and outcomes rather than disk usage, so all replicas reject the same
+//! commands. With total ordering, the store raises the alarm itself when a command does not fit. With per-key ordering it must not, because
+//! which of two independent writes fits would depend on their order. There, only a command can raise the alarm, which the acting leader
+//! proposes.
 //!
 //! While the alarm is active, commands that need space are rejected: puts, transactions with puts, and lease grants. Deletes and compaction
 //! free space.
+//!
+//! If the history has a period, it yields to writes: the store compacts all but the last hour before it raises the alarm.
 
 use crate::auth::AuthCommand;
 use crate::command::{Alarm, AlarmKind, Command, Op, Txn};
+use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::lease::LEASE_BYTES;
 use crate::reply::Reply;
-use crate::{Kv, KvError, Ordering};
+use crate::{HISTORY_FLOOR_MS, Kv, KvError, Ordering, Revision};
 
 impl Command {
     /// Whether the command can grow the store. A member with a full disk rejects exactly these commands, so that leases stay alive and an
@@ -55,7 +59,7 @@ impl Kv {
     /// The size that counts towards the quota.
     pub fn used_bytes(&self) -> u64 {
         let lease_count = self.leases.len() as u64 + self.cross.reserved_lease_count;
-        self.store.used_bytes + lease_count * LEASE_BYTES + self.cross.size_bytes()
+        self.store.used_bytes + self.store.timeline.size_bytes() + lease_count * LEASE_BYTES + self.cross.size_bytes()
     }
 
     /// Whether the quota is exceeded.
@@ -99,12 +103,32 @@ impl Kv {
         }
         // Versions that await removal by a compaction do not count against the client.
         self.continue_compaction(usize::MAX);
+        if !self.fits_quota(cost_bytes) {
+            self.compact_for_space(cost_bytes);
+        }
         if self.fits_quota(cost_bytes) {
             return Ok(());
         }
         self.alarms.insert(Alarm { member: 0, kind: AlarmKind::NoSpace });
         self.is_summary_dirty = true;
         Err(KvError::NoSpace)
+    }
+
+    /// Compacts the history that need not stay, and removes its versions until a command fits.
+    fn compact_for_space(&mut self, cost_bytes: u64) {
+        let Some(period_ms) = self.store.timeline.period_ms() else { return };
+        let now_ms = self.store.timeline.origin.time_ms;
+        let cutoff_ms = now_ms.saturating_sub(period_ms.min(HISTORY_FLOOR_MS));
+        let Some(revision) = self.last_revision_before(cutoff_ms, now_ms) else { return };
+        if revision <= self.history_start().max(Revision::EMPTY) {
+            return;
+        }
+
+        self.store.compact(revision);
+        self.is_summary_dirty = true;
+        while self.is_compacting() && !self.fits_quota(cost_bytes) {
+            self.continue_compaction(SLICE_KEYS_MAX);
+        }
     }
 
     fn fits_quota(&self, cost_bytes: u64) -> bool {

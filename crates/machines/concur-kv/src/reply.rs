@@ -2,7 +2,7 @@
 
 use crate::auth::{AuthStatus, Permission};
 use crate::command::{Alarm, FORMAT, NESTING_DEPTH_MAX};
-use crate::{KeyValue, KvError, LeaseId, Revision};
+use crate::{HistoryError, HistoryPage, KeyValue, KvError, LeaseId, Revision};
 use bytes::Bytes;
 use concur_base::{Malformed, Reader, Wire, wire_enum, wire_struct};
 
@@ -101,6 +101,10 @@ pub enum Answer {
     },
     /// Whether auth is enabled.
     Auth(AuthStatus),
+    /// A page of the history.
+    History(Box<HistoryPage>),
+    /// The history does not have a bound of the query.
+    HistoryRefused(HistoryError),
 }
 
 /// The response to a put.
@@ -302,7 +306,8 @@ impl Wire for Reply {
 wire_enum!(Answer {
     0 => Refused(error), 1 => Range(range), 2 => Txn(txn), 3 => Lease(lease), 4 => Leases { revision, ids },
     5 => Alarms { revision, alarms }, 6 => Status(status), 7 => Hash(hash),
-    8 => Names { revision, names }, 9 => Role { revision, permissions }, 10 => Auth(status),
+    8 => Names { revision, names }, 9 => Role { revision, permissions }, 10 => Auth(status), 11 => History(page),
+    12 => HistoryRefused(error),
 });
 wire_struct!(PutReply { revision, prev_kv });
 wire_struct!(DeleteReply { revision, deleted, prev_kvs });
@@ -339,6 +344,8 @@ mod tests {
             Answer::Names { revision, names: vec!["alice".into()] },
             Answer::Role { revision, permissions: vec![] },
             Answer::Auth(AuthStatus::default()),
+            Answer::History(Box::default()),
+            Answer::HistoryRefused(HistoryError::TooOld { oldest_ms: 5 }),
         ];
         let replies = [
             Reply::Refused(KvError::NoSpace),

@@ -1,8 +1,11 @@
 //! The revision bump of a restore: it raises the revision of a stored state and marks all earlier history as compacted.
+//!
+//! It drops the timeline, which the leader then starts again.
 
 use crate::record::RecordView;
 use crate::state_key::RECORD_PREFIX;
 use crate::stored_state::{SUMMARY_KEY, StoreSummary};
+use crate::timeline::TIMELINE_PREFIX;
 use crate::{Ordering, Revision};
 use bytes::Bytes;
 use concur_base::{Corrupt, Wire};
@@ -97,6 +100,7 @@ impl RevisionBump {
                         .to_bytes(),
                 )),
             },
+            [TIMELINE_PREFIX, ..] => Ok(None),
             _ => Ok(Some(value)),
         }
     }

@@ -10,7 +10,7 @@ use crate::purge::ErasureCommand;
 use crate::reply::{Answer, Reply};
 use crate::snapshot_loader::SnapshotLoader;
 use crate::stored_index::IndexWriter;
-use crate::{Kv, KvError, Ordering};
+use crate::{HISTORY_LEVEL, Kv, KvError, Ordering, SetHistory};
 use bytes::Bytes;
 use concur_base::wire::encode_with_capacity;
 use concur_base::{
@@ -98,11 +98,16 @@ impl StateMachine for Kv {
             }
             self.store.begin_command();
             self.non_renewal_count += 1;
+            if let Some(command) = SetHistory::decode(command).filter(|_| reply_needs.can_block) {
+                let reply = self.set_history(command, context.time_ms);
+                return self.encode_replies(&reply, true, &budget, reply_needs);
+            }
             if let Some(step) = self.apply_cross(command, context.time_ms, reply_needs) {
                 return step;
             }
             return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, reply_needs);
         };
+        self.set_command_origin(&command, context.time_ms);
         let reply = match self.begin_command(&command).and_then(|command| Ok((command, self.plan_job(command, context.time_ms)?))) {
             Ok((_, Some(job))) => {
                 self.job = Some(Box::new((job, budget, reply_needs)));
@@ -164,6 +169,7 @@ impl StateMachine for Kv {
 
     fn set_epoch_context(&mut self, context: EpochContext) {
         self.skip_to_history(context.history);
+        self.store.timeline.starts_with_first_write = context.feature_level >= HISTORY_LEVEL;
     }
 
     fn deadline_tolerance_ms(&self) -> Option<u64> {

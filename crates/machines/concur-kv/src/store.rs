@@ -14,6 +14,7 @@ use crate::count_cursors::CountCursors;
 use crate::index::{Index, Version};
 use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
+use crate::timeline::Timeline;
 use crate::values::{Values, verify_hash};
 use crate::{LeaseId, Ordering, Record, Revision};
 use concur_base::helpers::shrink_if_sparse;
@@ -34,7 +35,7 @@ pub(crate) struct Store {
     pub(crate) ordering: Ordering,
     /// The last committed revision; 0 with per-key ordering.
     pub(crate) revision: Revision,
-    /// The oldest readable revision.
+    /// The revision below which the history is discarded.
     pub(crate) compacted_revision: Revision,
     /// The first change that a pending compaction has not processed yet.
     pub(crate) compaction_cursor: Option<(Revision, u64)>,
@@ -47,8 +48,9 @@ pub(crate) struct Store {
     /// The changes of each revision, from `log_start` on.
     pub(crate) log: VecDeque<RevisionRecords>,
     pub(crate) log_start: Revision,
-    /// The revisions that erasures have added without a change, until they are compacted. Any other gap in the stored history is damage.
+    /// The revisions that erasures have added without a change, until they are compacted.
     pub(crate) empty_revisions: BTreeSet<Revision>,
+    pub(crate) timeline: Timeline,
     /// A read-ahead buffer of the log from the compaction cursor on, while that is before `log_start`.
     pub(crate) log_read_ahead: VecDeque<RevisionRecords>,
     /// *Outlines*: the changes of some revisions before `log_start`, without their values. Each command compacts a fixed number of changes,
@@ -69,6 +71,8 @@ pub(crate) struct Store {
     /// The sum of the hashes of the live keys' latest records, which no compaction changes.
     pub(crate) live_digest: u64,
     pub(crate) used_bytes: u64,
+    /// The part of `used_bytes` that the live keys' latest records take.
+    pub(crate) live_bytes: u64,
     /// The number of live keys.
     pub(crate) live_key_count: u64,
     scratch: Vec<u8>,
@@ -134,6 +138,7 @@ impl Store {
             log: VecDeque::new(),
             log_start: Revision::EMPTY.next(),
             empty_revisions: BTreeSet::new(),
+            timeline: Timeline::default(),
             log_read_ahead: VecDeque::new(),
             outlines: BTreeMap::new(),
             history_blocks: OnceLock::new(),
@@ -144,6 +149,7 @@ impl Store {
             digest: 0,
             live_digest: 0,
             used_bytes: 0,
+            live_bytes: 0,
             live_key_count: 0,
             scratch: Vec::new(),
         }
@@ -154,11 +160,22 @@ impl Store {
         self.compaction_cursor.map_or(self.compacted_revision.max(Revision::EMPTY.next()), |(revision, _)| revision)
     }
 
+    /// The oldest revision at which reads and watches are complete.
+    pub(crate) fn oldest_readable_revision(&self) -> Revision {
+        self.timeline.erased_revision().map_or(self.compacted_revision, |erased_revision| erased_revision.max(self.compacted_revision))
+    }
+
+    /// Whether an erasure explains why a revision has no changes. Any other gap in the stored history is damage.
+    pub(crate) fn may_be_empty(&self, revision: Revision) -> bool {
+        self.empty_revisions.contains(&revision) || self.timeline.marks.is_revision_marked(revision)
+    }
+
     /// Continues at a higher revision, and compacts all earlier ones. The store must have only live versions.
     pub(crate) fn skip_to(&mut self, revision: Revision) {
         self.revision = revision;
         self.compacted_revision = revision;
         self.revision_floor = revision;
+        self.timeline.skip_to(revision);
 
         self.log_start = revision;
         self.log = [RevisionRecords::new(&[])].into();
@@ -179,6 +196,7 @@ impl Store {
             if self.ordering == Ordering::Total {
                 self.revision = self.revision.next();
                 self.log.push_back(RevisionRecords::new(&self.written_records[self.open_revision_start..]));
+                self.timeline.append(self.revision, self.written_records.len() - self.open_revision_start);
             }
             self.open_revision_start = self.written_records.len();
         }
@@ -190,6 +208,7 @@ impl Store {
         self.revision = self.revision.next();
         self.log.push_back(RevisionRecords::new(&[]));
         self.empty_revisions.insert(self.revision);
+        self.timeline.append(self.revision, 0);
     }
 
     pub(crate) fn drop_compacted_empty_revisions(&mut self) {
@@ -219,9 +238,9 @@ impl Store {
         self.values.record(key, version)
     }
 
-    /// The index entry of a record, unless a compaction has removed it.
+    /// The index entry of a record, unless a compaction or an erasure has removed it.
     pub(crate) fn find_version(&self, record: &Record) -> Option<&Version> {
-        self.keys.get(record.key())?.find(record.version_id())
+        self.keys.find_version(record)
     }
 
     /// The live keys of a range, in order, at a revision or in the current state.
@@ -276,12 +295,14 @@ impl Store {
             self.digest = self.digest.wrapping_add(version.hash);
             self.live_digest = self.live_digest.wrapping_add(version.live_hash());
             self.used_bytes += version.size_bytes();
+            self.live_bytes += version.live_bytes();
             version
         });
         if previous_version.is_some_and(|version| !version.is_delete()) != new_value.is_some() {
             self.count_cursors.record_change(key, new_value.is_some());
         }
         self.live_digest = self.live_digest.wrapping_sub(previous_version.as_ref().map_or(0, Version::live_hash));
+        self.live_bytes -= previous_version.as_ref().map_or(0, Version::live_bytes);
         if let (Some(replaced_version), Ordering::PerKey) = (&previous_version, self.ordering) {
             self.release_version(replaced_version);
             self.drop_overwritten_changes(replaced_version.size_bytes());
@@ -358,7 +379,9 @@ impl Store {
             stored_records.push(record);
             true
         })?;
-        let stored_records = stored_records.into_iter().collect::<Result<Vec<Record>, _>>()?;
+        let mut stored_records = stored_records.into_iter().collect::<Result<Vec<Record>, _>>()?;
+        // The stored state lags, and may still have erased versions.
+        stored_records.retain(|record| !self.timeline.marks.is_revision_marked(record.revision()) || self.find_version(record).is_some());
         let (mut rest, mut log) = (&stored_records[..], VecDeque::new());
         for revision in (from.0..end.0).map(Revision) {
             let (records, later_records) = rest.split_at(rest.iter().take_while(|record| record.revision() == revision).count());
@@ -377,7 +400,7 @@ impl Store {
         // Only the oldest revision may have lost changes to a compaction. The stored state lags and may still have them.
         let is_oldest = revision == self.first_revision();
         let mismatch_error = || Corrupt::new(format!("the stored changes of revision {revision} do not match the index"));
-        if records.is_empty() && !is_oldest && revision != self.compacted_revision && !self.empty_revisions.contains(&revision) {
+        if records.is_empty() && !is_oldest && revision != self.compacted_revision && !self.may_be_empty(revision) {
             return Err(mismatch_error());
         }
         records.iter().try_for_each(|record| match self.find_version(record) {

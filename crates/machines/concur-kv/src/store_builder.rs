@@ -13,6 +13,7 @@ use crate::record::RecordView;
 use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX, parse_version_id};
 use crate::store::RevisionRecords;
 use crate::stored_state::{LEASE_PREFIX, SUMMARY_FORMAT, SUMMARY_KEY, StoreSummary, decode_lease_id};
+use crate::timeline::TIMELINE_PREFIX;
 use crate::{Config, Kv, LeaseId, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_base::{Corrupt, Wire};
@@ -67,6 +68,7 @@ impl StoreBuilder {
             Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&to_bytes(key), &to_bytes(value))?,
             Some((&CROSS_PREFIX, key)) => self.kv.cross.load_entry(key, value)?,
             Some((&QUEUE_PREFIX, _)) => self.kv.erasure_queue.load_entry(key, &to_bytes(value))?,
+            Some((&TIMELINE_PREFIX, _)) => self.kv.store.timeline.load_entry(key, &to_bytes(value))?,
             Some((&SUMMARY_KEY, [])) => self.load_summary(StoreSummary::from_bytes(&to_bytes(value))?)?,
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }
@@ -85,6 +87,7 @@ impl StoreBuilder {
         if summary.compacted_revision > summary.revision || !is_cursor_valid {
             return Err(Corrupt::new("stored state: the compacted revision or the compaction cursor is out of range"));
         }
+        store.timeline.check_revisions(summary.compacted_revision, summary.revision)?;
         config.quota_bytes = summary.quota_bytes;
         config.txn_ops_max = usize::try_from(summary.txn_ops_max).unwrap_or(usize::MAX);
         alarms.clone_from(&summary.alarms);
@@ -147,7 +150,7 @@ impl StoreBuilder {
             // store: some sources do not keep a tombstone there, and a bumped revision has no changes.
             let is_partly_compacted =
                 store.compaction_cursor.is_some_and(|(cursor_revision, sub_revision)| cursor_revision == revision && sub_revision > 0);
-            if !is_partly_compacted && revision != store.compacted_revision && !store.empty_revisions.contains(&revision) {
+            if !is_partly_compacted && revision != store.compacted_revision && !store.may_be_empty(revision) {
                 return Err(Corrupt::new(format!("stored state: no record at revision {revision}")));
             }
         }
@@ -159,6 +162,7 @@ impl StoreBuilder {
         let store = &mut self.kv.store;
         store.digest = store.digest.wrapping_add(version.hash);
         store.used_bytes += version.size_bytes();
+        store.live_bytes = store.live_bytes + version.live_bytes() - previous.as_ref().map_or(0, Version::live_bytes);
         store.live_key_count += u64::from(!version.is_delete());
         store.live_key_count -= u64::from(previous.is_some_and(|previous| !previous.is_delete()));
         store.live_digest =
@@ -218,6 +222,7 @@ impl Kv {
     /// Replaces the state with a loaded one.
     pub(crate) fn replace_state(&mut self, mut loaded_store: Self) {
         loaded_store.auth.inherit_counters(&self.auth);
+        loaded_store.store.timeline.starts_with_first_write = self.store.timeline.starts_with_first_write;
         *self = loaded_store;
     }
 }

@@ -5,6 +5,7 @@
 //! | `a`, … | users and roles, see [`crate::Auth`] |
 //! | `c`, … | transactions across stores, see [`crate::cross_txn`] |
 //! | `e`, … | the erasures with a deadline, see [`crate::purge`] |
+//! | `h`, … | the timeline, and the marks of erasures |
 //! | `k`, key | the key's newest version (per-key ordering) |
 //! | `l`, lease id | the lease's TTL, deadline and renewal count |
 //! | `m` | the summary: ordering, revision, compacted revision, limits, alarms |
@@ -183,6 +184,7 @@ impl Kv {
         changes.extend(self.auth.take_changes());
         self.cross.take_changes(&mut changes);
         self.erasure_queue.take_changes(&mut changes);
+        self.store.timeline.take_changes(&mut changes);
         for id in std::mem::take(&mut self.leases.dirty_ids) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
             changes.push(Change { key: lease_key(id), value });
@@ -206,6 +208,7 @@ impl Kv {
         let auth = self.auth.state_entries();
         auth.chain(self.cross.state_entries())
             .chain(self.erasure_queue.state_entries())
+            .chain(self.store.timeline.state_entries())
             .chain(per_key_entries)
             .chain(leases)
             .chain([summary])
@@ -245,18 +248,19 @@ impl Kv {
     pub fn digest(&self) -> u64 {
         let leases = self.leases.by_id.iter().map(|(id, lease)| hash(&(*id, lease.terms).to_bytes()));
         let summary = hash(&self.summary().to_bytes()).wrapping_add(self.cross.digest());
-        let summary = summary.wrapping_add(self.erasure_queue.digest());
+        let summary = summary.wrapping_add(self.erasure_queue.digest()).wrapping_add(self.store.timeline.digest());
         let auth = self.auth.state_entries().map(|entry| hash(&entry.to_bytes()));
         leases.chain(auth).fold(self.store.digest.wrapping_add(summary), u64::wrapping_add)
     }
 
-    /// The digest that members compare: the live keys, the revision, the leases, the transactions, and the users and roles.
+    /// The digest that members compare: the live keys, the revision, the timeline, the leases, the transactions, and the users
+    /// and roles.
     ///
     /// It omits the state that may differ between healthy members. Each starts with its own node's quota, an import sets the deadlines of
     /// leases by its own clock, and releases have removed compacted versions at different speeds.
     pub(crate) fn comparable_digest(&self) -> u64 {
         let summary = hash(&(self.store.live_digest, self.store.revision, self.leases.digest).to_bytes()).wrapping_add(self.cross.digest());
-        let summary = summary.wrapping_add(self.erasure_queue.digest());
+        let summary = summary.wrapping_add(self.erasure_queue.digest()).wrapping_add(self.store.timeline.digest());
         self.auth.state_entries().map(|entry| hash(&entry.to_bytes())).fold(summary, u64::wrapping_add)
     }
 
@@ -289,14 +293,14 @@ impl Kv {
         if up_to > store.revision {
             return Err(KvError::FutureRevision);
         }
-        if up_to < store.compacted_revision {
+        if up_to < store.oldest_readable_revision() {
             return Err(KvError::Compacted);
         }
         let hash = match store.ordering {
             Ordering::PerKey => store.digest,
             Ordering::Total => hash(store, up_to),
         };
-        Ok(HashAnswer { revision: store.revision, hash_revision: up_to, compacted: store.compacted_revision, hash })
+        Ok(HashAnswer { revision: store.revision, hash_revision: up_to, compacted: self.compacted(), hash })
     }
 
     fn summary(&self) -> StoreSummary {

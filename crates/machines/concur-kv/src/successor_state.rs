@@ -50,9 +50,8 @@ pub fn write_successor_state(
         }
         Ok(summary.is_none())
     })?;
-    let mut summary = summary.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
-    // The history is dropped, and the quota may have grown. A store that is still full raises its alarm again.
-    summary.alarms.retain(|alarm| alarm.kind != crate::AlarmKind::NoSpace);
+    let mut summary = summary.ok_or_else(foreign_state_error)?;
+    clear_space_alarm(&mut summary);
     if requires_auth && !is_auth_enabled {
         return Ok(false);
     }
@@ -74,7 +73,7 @@ pub fn write_successor_state(
                 let (key, value) = lock_keys.rewrite(&value, &mut scratch)?.unwrap_or((key, value));
                 return emit(key, value);
             }
-            (Some(_), _) => Some(value),
+            (Some(bump), _) => bump.rewrite(&key, value)?,
             (None, [PER_KEY_RECORD_PREFIX, ..]) => {
                 let view = RecordView::decode(&value)?;
                 Some(Bytes::from_owner(Record::new(RecordView { revision: raise(view.revision), ..view }, &mut scratch)))
@@ -109,6 +108,38 @@ pub fn write_offline_successor_state(
         emit(key, summary.to_bytes())
     };
     write_successor_state(scan, raise, 0, false, &mut emit_marked).map(drop)
+}
+
+/// Like [`write_successor_state`], for a copy whose revisions no client can have seen. It keeps them, and so its history.
+///
+/// # Errors
+///
+/// If the entries are not a store's, or `scan` or `emit` fails.
+pub fn write_state_with_history(
+    scan: impl Fn(&mut EntryVisitor<'_>) -> Result<(), Corrupt>,
+    emit: &mut EntryVisitor<'_>,
+) -> Result<(), Corrupt> {
+    let mut is_store = false;
+    scan(&mut |key, value| {
+        if key[..] != [SUMMARY_KEY] {
+            return emit(key, value);
+        }
+
+        is_store = true;
+        let mut summary = StoreSummary::from_bytes(&value)?;
+        clear_space_alarm(&mut summary);
+        emit(key, summary.to_bytes())
+    })?;
+    if is_store { Ok(()) } else { Err(foreign_state_error()) }
+}
+
+/// A successor may have less history or a larger quota. If it is still full, it raises the alarm again.
+fn clear_space_alarm(summary: &mut StoreSummary) {
+    summary.alarms.retain(|alarm| alarm.kind != crate::AlarmKind::NoSpace);
+}
+
+fn foreign_state_error() -> Corrupt {
+    Corrupt::new("the state is not that of a key-value store")
 }
 
 impl Kv {

@@ -6,7 +6,7 @@
 //! Conditions that depend on the state (an existing key, a lease, a revision) are checked when the command is applied.
 
 use crate::command::{Command, DeleteRange, Op, Put, Query, RangeQuery, Txn};
-use crate::{KvError, LeaseId};
+use crate::{HISTORY_TRANSACTIONS_MAX, KvError, LeaseId};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -49,6 +49,8 @@ pub fn check_query(query: &Query, txn_ops_max: usize) -> Result<(), KvError> {
         Query::Range(range) => check_range(range),
         Query::Txn(txn) if !txn.is_read_only() => Err(KvError::NotReadOnly),
         Query::Txn(txn) => check_txn(txn, txn_ops_max),
+        Query::History(history) if history.transactions.len() > HISTORY_TRANSACTIONS_MAX => Err(KvError::TooManyOps),
+        Query::History(history) if !history.is_lookup() => check_key(&history.key),
         _ => Ok(()),
     }
 }

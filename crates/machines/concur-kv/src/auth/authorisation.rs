@@ -2,7 +2,8 @@
 //!
 //! | request | requirement |
 //! | --- | --- |
-//! | range, compare | read access to all keys |
+//! | range, compare, history | read access to all keys |
+//! | revisions of transactions | any user |
 //! | put | write access to the key and to every key of the lease that it attaches to; read access with `prev_kv` |
 //! | delete | write access to all keys; read access with `prev_kv` |
 //! | transaction | the permissions of all operations in both branches, including nested ones |
@@ -36,7 +37,7 @@ impl Auth {
     pub fn check_user(&self, account: &Account) -> Result<(), KvError> {
         match account {
             _ if !self.is_enabled => Ok(()),
-            Account::Node => Ok(()),
+            Account::Node | Account::Operator { .. } => Ok(()),
             Account::User { name, .. } if self.users.contains_key(name) => Ok(()),
             Account::User { name, .. } if !name.is_empty() => Err(KvError::PermissionDenied),
             Account::User { .. } | Account::Nobody => Err(KvError::UserEmpty),
@@ -51,7 +52,7 @@ impl Auth {
     pub fn check_root(&self, account: &Account) -> Result<(), KvError> {
         match account {
             _ if !self.is_enabled => Ok(()),
-            Account::Node => Ok(()),
+            Account::Node | Account::Operator { .. } => Ok(()),
             Account::User { name, .. } if !name.is_empty() => {
                 let user = self.users.get(name).ok_or(KvError::UserNotFound)?;
                 if user.roles.contains(ROOT) { Ok(()) } else { Err(KvError::PermissionDenied) }
@@ -76,6 +77,13 @@ impl Auth {
     /// As for [`check_read`](Self::check_read).
     pub fn check_write(&self, account: &Account, key: &[u8]) -> Result<(), KvError> {
         self.check_keys(account, key, &[], KeyAccess::Write)
+    }
+
+    /// Whether the account may learn who made a change: a node, an operator, or a user with the `root` role.
+    ///
+    /// An anonymous client never may, because operators also write to stores whose auth is disabled.
+    pub fn may_see_authors(&self, account: &Account) -> bool {
+        matches!(account, Account::Node | Account::Operator { .. }) || self.has_role(account, ROOT)
     }
 
     /// Whether auth is enabled, and this user may write no key. The empty name is no user's.
@@ -105,12 +113,15 @@ impl Auth {
         if is_allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
 
-    /// Looks up the user of an account; `None` for a node.
+    /// Looks up the user of an account; `None` for a node or an operator, which have every permission.
     fn resolve_user(&self, account: &Account) -> Result<Option<&User>, KvError> {
         match account {
             Account::Node => Ok(None),
             Account::Nobody | Account::User { revision: AuthRevision(0), .. } => Err(KvError::UserEmpty),
-            Account::User { revision, .. } if *revision < self.revision => Err(KvError::AuthOldRevision),
+            Account::User { revision, .. } | Account::Operator { revision, .. } if *revision < self.revision => {
+                Err(KvError::AuthOldRevision)
+            }
+            Account::Operator { .. } => Ok(None),
             Account::User { name, .. } => self.users.get(name).map(Some).ok_or(KvError::PermissionDenied),
         }
     }
@@ -162,6 +173,8 @@ impl Kv {
         match query {
             Query::Range(range) => auth.check_read(account, &range.key, &range.range_end),
             Query::Revalidate { key, range_end, .. } => auth.check_read(account, key, range_end),
+            Query::History(history) if history.is_lookup() => auth.check_user(account),
+            Query::History(history) => auth.check_read(account, &history.key, &history.range_end),
             Query::Txn(txn) => self.authorise_txn(account, txn, &mut BTreeSet::new()),
             Query::LeaseTimeToLive { id, keys, .. } => {
                 auth.check_user(account)?;

@@ -12,7 +12,8 @@ use crate::hash::hash;
 use crate::incremental_apply::SLICE_NS;
 use crate::lease::LEASE_BYTES;
 use crate::record::RECORD_OVERHEAD_BYTES;
-use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, Put, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
+use crate::timeline::Origin;
+use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, Ordering, Put, RESPONSE_BYTES_MAX, RangeAnswer, Revision, Txn};
 use bytes::Bytes;
 use concur_base::{ApplyStep, KeyLocks, ReplyNeeds, Span, Wire};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ impl Kv {
     /// Applies an encoded command; `None` if it is malformed, or the group's feature level is too low.
     pub(crate) fn apply_cross(&mut self, encoded: &Bytes, time_ms: u64, needs: ReplyNeeds) -> Option<ApplyStep> {
         let (account, store, command) = CrossCommand::decode(encoded).filter(|_| needs.can_block)?;
+        self.set_origin((&account).into(), time_ms);
         let call = Call {
             account,
             store,
@@ -164,13 +166,16 @@ impl Kv {
         let number = if call.is_legacy { counter } else { hash(&((counter, call.time_ms), age, txn.to_bytes()).to_bytes()) };
         let (vote, reads) = (Vote { store: call.store, number }, self.read_part(&txn, RESPONSE_BYTES_MAX, call));
         let owner = call.user_name().to_owned();
-        let part = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls: guard.ttls.clone() };
+        let operator = if let Account::Operator { name, .. } = &call.account { Some(name.clone()) } else { None };
+        let ttls = guard.ttls.clone();
+        let part = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls, operator };
         self.cross.add_part(id, &part);
         Ok(CrossReply::Prepared { vote, reads })
     }
 
     fn resolve(&mut self, id: TxnId, is_committed: bool, call: &Call) {
         if let Some(part) = self.cross.remove_part(id).filter(|_| is_committed) {
+            self.store.timeline.origin = Origin { time_ms: call.time_ms, author: part.author(), transaction: Some(id) };
             self.write_part(&part.txn, &part.ttls, call);
         }
     }
@@ -255,6 +260,11 @@ impl Kv {
             self.check_quota(cost_bytes + RECORD_OVERHEAD_BYTES + guard.ttls.len() as u64 * LEASE_BYTES)?;
         }
         self.record_part_work(part);
+        if let Some(revision) = guard.unchanged_since
+            && !self.are_writes_unchanged(part, revision)?
+        {
+            return Ok(false);
+        }
         let has_count = |(&index, &count): (&u32, &u64)| {
             part.compare
                 .get(index as usize)
@@ -266,6 +276,25 @@ impl Kv {
         let deletes = part.success.iter().filter_map(|op| if let Op::DeleteRange(delete) = op { Some(delete) } else { None });
         let mut deleted_keys = deletes.flat_map(|delete| self.store.range(&delete.key, &delete.range_end, None));
         if deleted_keys.nth(DELETED_KEYS_MAX).is_some() { Err(CrossError::TooManyDeletes) } else { Ok(true) }
+    }
+
+    /// Evaluates [`Guard::unchanged_since`].
+    fn are_writes_unchanged(&self, part: &Txn, since: Revision) -> Result<bool, KvError> {
+        if self.store.ordering == Ordering::PerKey {
+            return Err(KvError::OrderedPerKey);
+        }
+        // A compaction may have removed a later deletion from the index.
+        if !(self.history_start()..=self.store.revision).contains(&since) || self.has_erasure_after(since) {
+            return Ok(false);
+        }
+
+        let is_unchanged =
+            |key: &[u8], range_end: &[u8]| self.store.keys.range(key, range_end).all(|(_, versions)| versions.latest.revision <= since);
+        Ok(part.success.iter().all(|op| match op {
+            Op::Put(put) => is_unchanged(&put.key, &[]),
+            Op::DeleteRange(delete) => is_unchanged(&delete.key, &delete.range_end),
+            Op::Range(_) | Op::Txn(_) => true,
+        }))
     }
 
     /// Whether one of a part's keys has a matching lease, or gets one.

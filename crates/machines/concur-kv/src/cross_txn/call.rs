@@ -22,5 +22,5 @@ impl Call {
 
 /// Empty for a node and for an anonymous client.
 pub(super) fn user_name(account: &Account) -> &str {
-    if let Account::User { name, .. } = account { name } else { "" }
+    account.user_name().unwrap_or("")
 }

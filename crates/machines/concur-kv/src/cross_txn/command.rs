@@ -1,4 +1,6 @@
-//! The commands of transactions across stores, and the ids in them.
+//! The commands of transactions across stores.
+
+pub use super::id::{StoreId, TxnId};
 
 use super::fence::FenceState;
 use super::part::{Guard, is_large_part};
@@ -7,10 +9,8 @@ use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
 use bytes::Bytes;
 use concur_base::wire::encode_to_bytes;
-use concur_base::{Epoch, Footprint, GroupId, Malformed, Wire, wire_enum, wire_struct};
+use concur_base::{Footprint, GroupId, Wire, wire_enum, wire_struct};
 use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
 
 /// The tag follows those of [`Command`](crate::Command), whose decoder rejects it.
 const HEADER: &[u8] = &[FORMAT, 17];
@@ -211,26 +211,6 @@ pub enum CrossCommand {
     },
 }
 
-/// One history of a store. A recovery or a restore gives the store another id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StoreId {
-    /// The store's group.
-    pub group: GroupId,
-    /// The epoch in which the history began.
-    pub history: Epoch,
-}
-
-/// The id of one attempt of a transaction. Its text is `GROUP-HISTORY-TICKET-NONCE`, in hexadecimal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TxnId {
-    /// A recent value of the home's counter. Ids sort by it.
-    pub ticket: u64,
-    /// The store that decides.
-    pub home: StoreId,
-    /// Random bits.
-    pub nonce: u128,
-}
-
 /// A participant's promise to apply one prepared part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vote {
@@ -304,11 +284,19 @@ impl CrossCommand {
         self.has_ttls() || self.part().is_some_and(is_large_part)
     }
 
+    /// Whether the command may be proposed only from [`HISTORY_LEVEL`](crate::HISTORY_LEVEL) on.
+    pub fn needs_history_level(&self) -> bool {
+        self.guard().is_some_and(|guard| guard.unchanged_since.is_some())
+    }
+
     fn has_ttls(&self) -> bool {
+        matches!(self, Self::AdvanceFenceWithTtls { .. }) || self.guard().is_some_and(|guard| !guard.ttls.is_empty())
+    }
+
+    fn guard(&self) -> Option<&Guard> {
         match self {
-            Self::PrepareGuarded { guard, .. } | Self::CommitGuarded { guard, .. } | Self::Lock { guard, .. } => !guard.ttls.is_empty(),
-            Self::AdvanceFenceWithTtls { .. } => true,
-            _ => false,
+            Self::PrepareGuarded { guard, .. } | Self::CommitGuarded { guard, .. } | Self::Lock { guard, .. } => Some(guard),
+            _ => None,
         }
     }
 
@@ -382,26 +370,6 @@ impl Age {
     }
 }
 
-impl fmt::Display for TxnId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{:x}-{:x}-{:032x}", self.home.group.0, self.home.history.0, self.ticket, self.nonce)
-    }
-}
-
-impl FromStr for TxnId {
-    type Err = Malformed;
-
-    fn from_str(text: &str) -> Result<Self, Malformed> {
-        let parse = || {
-            let mut fields = text.splitn(4, '-');
-            let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-            let (home, ticket) = (StoreId { group: GroupId(number()?), history: Epoch(number()?) }, number()?);
-            Some(Self { ticket, home, nonce: u128::from_str_radix(fields.next()?, 16).ok()? })
-        };
-        parse().ok_or(Malformed { what: "transaction id" })
-    }
-}
-
 wire_enum!(CrossCommand {
     0 => Prepare { id, age, part }, 1 => Commit { id, part, votes }, 2 => Abort { id }, 3 => Resolve { id, votes },
     4 => Reserve { age, part }, 5 => ReserveKeys { nonce, keys }, 6 => Release { age }, 7 => ForceResolve { id, commit },
@@ -413,7 +381,5 @@ wire_enum!(CrossCommand {
     22 => AdvanceFenceWithTtls { expected, token, part, ttls },
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
-wire_struct!(StoreId { group, history });
-wire_struct!(TxnId { ticket, home, nonce });
 wire_struct!(Vote { store, number });
 wire_struct!(Age { started_ms, nonce });

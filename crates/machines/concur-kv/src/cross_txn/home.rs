@@ -44,6 +44,9 @@ impl Kv {
         }
 
         let reads = self.read_part(part, RESPONSE_BYTES_MAX, call);
+        if !votes.is_empty() {
+            self.store.timeline.origin.transaction = Some(id);
+        }
         self.write_part(part, &guard.ttls, call);
         if let Some(age) = age.filter(|&age| self.check_reservation_owner(age, call).is_ok()) {
             self.cross.reservations.remove(&age);

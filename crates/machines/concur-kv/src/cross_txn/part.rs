@@ -2,21 +2,22 @@
 
 use super::command::{PartState, StoreId, Vote};
 use super::reply::CrossError;
-use crate::{Compare, KvError, LEASE_TTL_MAX_S, LeaseId, Op, Revision, TXN_OPS_MAX, Target, Txn, check_txn};
+use crate::{Author, Compare, KvError, LEASE_TTL_MAX_S, LeaseId, Op, Revision, TXN_OPS_MAX, Target, Txn, check_txn};
 use concur_base::{Malformed, Reader, Wire};
 use std::collections::BTreeMap;
 
 /// The size of a [large part](is_large_part).
-const PART_BYTES_MAX: usize = 3 << 19;
+pub(crate) const PART_BYTES_MAX: usize = 3 << 19;
 /// The least that a condition or an operation counts. It bounds the work, because a part is applied without yielding.
-const ENTRY_BYTES_MIN: usize = 384;
+pub(crate) const ENTRY_BYTES_MIN: usize = 384;
 /// The most conditions and operations of a part, together.
 pub const PART_ENTRIES_MAX: usize = PART_BYTES_MAX / ENTRY_BYTES_MIN;
 /// The most ranges in a part. A search for conflicts compares each of them with every reserved key.
 const PART_RANGES_MAX: usize = 2 * TXN_OPS_MAX;
 
-/// Precedes an encoded guard that has TTLs. Any other begins with the tag of an `Option`.
+/// These precede an encoded guard that has TTLs, or a revision. Any other begins with the tag of an `Option`.
 const TTLS_TAG: u8 = 2;
+const UNCHANGED_SINCE_TAG: u8 = 3;
 
 /// A part whose keys a participant has locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub struct PreparedPart {
     pub prepared_ms: u64,
     /// The [TTLs](Guard::ttls) of its puts.
     pub ttls: BTreeMap<u32, i64>,
+    /// The operator who prepared it, if one acted as its owner.
+    pub operator: Option<String>,
 }
 
 /// The conditions and options of a part that a [`Txn`] cannot express.
@@ -47,6 +50,20 @@ pub struct Guard {
     /// By the index of a put without a lease, the seconds after which its key expires, counted from when the put is applied. They need
     /// [`LARGE_PART_LEVEL`](super::LARGE_PART_LEVEL).
     pub ttls: BTreeMap<u32, i64>,
+    /// A revision after which no key that the part writes may have changed, and which no erasure or compaction may have passed. It needs
+    /// [`HISTORY_LEVEL`](crate::HISTORY_LEVEL).
+    pub unchanged_since: Option<Revision>,
+}
+
+impl PreparedPart {
+    /// The author of its writes, whoever resolves it.
+    pub(super) fn author(&self) -> Author {
+        match &self.operator {
+            Some(name) => Author::Operator(name.clone()),
+            None if self.owner.is_empty() => Author::Anonymous,
+            None => Author::user(&self.owner),
+        }
+    }
 }
 
 impl Guard {
@@ -69,10 +86,14 @@ impl Guard {
     }
 }
 
-/// A guard without TTLs keeps the encoding of feature level 6.
+/// A guard keeps the encoding of the lowest feature level that has its fields.
 impl Wire for Guard {
     fn put(&self, out: &mut Vec<u8>) {
-        if !self.ttls.is_empty() {
+        if let Some(revision) = self.unchanged_since {
+            out.push(UNCHANGED_SINCE_TAG);
+            revision.put(out);
+            self.ttls.put(out);
+        } else if !self.ttls.is_empty() {
             out.push(TTLS_TAG);
             self.ttls.put(out);
         }
@@ -81,17 +102,19 @@ impl Wire for Guard {
     }
 
     fn get(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (ttls, store) = match reader.byte()? {
+        let tag = reader.byte()?;
+        let unchanged_since = if tag == UNCHANGED_SINCE_TAG { Some(Wire::get(reader)?) } else { None };
+        let (ttls, store) = match tag {
             0 => (BTreeMap::new(), None),
             1 => (BTreeMap::new(), Some(Wire::get(reader)?)),
-            TTLS_TAG => Wire::get(reader)?,
+            TTLS_TAG | UNCHANGED_SINCE_TAG => Wire::get(reader)?,
             _ => return Err(Malformed { what: "guard" }),
         };
-        Ok(Self { store, counts: Wire::get(reader)?, ttls })
+        Ok(Self { store, counts: Wire::get(reader)?, ttls, unchanged_since })
     }
 }
 
-/// A part without TTLs keeps the encoding of feature level 5.
+/// A part keeps the encoding of the lowest feature level that has its fields.
 impl Wire for PreparedPart {
     fn put(&self, out: &mut Vec<u8>) {
         self.vote.put(out);
@@ -99,8 +122,11 @@ impl Wire for PreparedPart {
         self.txn.put(out);
         self.state.put(out);
         self.prepared_ms.put(out);
-        if !self.ttls.is_empty() {
+        if !self.ttls.is_empty() || self.operator.is_some() {
             self.ttls.put(out);
+        }
+        if let Some(name) = &self.operator {
+            name.put(out);
         }
     }
 
@@ -108,7 +134,8 @@ impl Wire for PreparedPart {
         let (vote, owner, txn) = Wire::get(reader)?;
         let (state, prepared_ms) = Wire::get(reader)?;
         let ttls = if reader.is_empty() { BTreeMap::new() } else { Wire::get(reader)? };
-        Ok(Self { vote, owner, txn, state, prepared_ms, ttls })
+        let operator = if reader.is_empty() { None } else { Some(Wire::get(reader)?) };
+        Ok(Self { vote, owner, txn, state, prepared_ms, ttls, operator })
     }
 }
 

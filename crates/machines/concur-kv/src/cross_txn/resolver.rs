@@ -40,6 +40,7 @@ pub struct ResolverOptions {
 
 /// An action for the driver, which acts as [`Account::Node`](crate::Account::Node). One that fails is repeated later.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "actions are rare, and are consumed at once")]
 pub enum ResolverAction {
     /// Propose a command in this store, unless it [needs](CrossCommand::needs_snapshot_level) a higher feature level.
     Propose(CrossCommand),

@@ -58,7 +58,8 @@ impl Kv {
         let reply = self.locked_reply(vote, &txn, call);
         if !is_only_part {
             let owner = call.user_name().to_owned();
-            let lock = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls: BTreeMap::new() };
+            let ttls = BTreeMap::new();
+            let lock = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls, operator: None };
             self.cross.add_snapshot_lock(id, &lock);
         }
         Ok(reply)

@@ -57,6 +57,7 @@ impl ShardAssignment {
         match query {
             Query::Range(range) => self.check_range(&range.key, &range.range_end),
             Query::Revalidate { key, range_end, .. } => self.check_range(key, range_end),
+            Query::History(history) if !history.is_lookup() => self.check_range(&history.key, &history.range_end),
             Query::Txn(txn) => self.check_txn(txn),
             Query::As { query, .. } => self.check_query(query),
             _ => Ok(()),

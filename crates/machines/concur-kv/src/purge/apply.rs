@@ -1,9 +1,10 @@
 //! Applies [`ErasureCommand`]s, in slices like other [large commands](crate::incremental_apply).
 
 use super::{ErasureCommand, ErasureJob, ErasureMatch, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
+use crate::erasure::Removal;
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::kv::Obstacle;
-use crate::{Account, Command, Kv, KvError, LeaseId, Op, Ordering, Revision};
+use crate::{Account, Author, Command, Kv, KvError, LeaseId, Op, Ordering, Revision};
 use bytes::Bytes;
 use concur_base::{ApplyStep, Wire};
 
@@ -43,15 +44,14 @@ impl Kv {
             return Ok(());
         }
 
-        let is_erased = self.erasure_queue.unpurged().any(|erasure| {
-            let ErasureRequest { key, range_end, .. } = &erasure.request;
-            erasure.revision > guard.revision && precedes_end(&guard.key, key, range_end) && precedes_end(key, &guard.key, &guard.range_end)
-        });
+        let mut later_erasures = self.erasure_queue.unpurged().filter(|erasure| erasure.revision > guard.revision);
+        let is_erased = later_erasures.any(|erasure| erasure.request.overlaps(&guard.key, &guard.range_end));
         if is_erased { Err(KvError::Compacted) } else { Ok(()) }
     }
 
     pub(crate) fn begin_erasure_command(&mut self, command: ErasureCommand, time_ms: u64) -> ApplyStep {
         self.store.begin_command();
+        self.set_origin(Author::Erasure, time_ms);
         let job = match command {
             ErasureCommand::Queue(account, request) => match self.admit_erasure(account, request, time_ms) {
                 Ok(job) => job,
@@ -108,10 +108,13 @@ impl Kv {
     fn begin_purge(&mut self, number: u64) -> Option<ErasureJob> {
         let revision = self.erasure_queue.unpurged().rfind(|erasure| erasure.number <= number)?.revision;
         let ranges = self.erasure_queue.mark_purged(number);
-        self.forget_ranges(ranges);
+        self.forget_ranges(&ranges);
 
         if self.store.ordering == Ordering::PerKey {
             return Some(ErasureJob::PurgeTombstones(Vec::new()));
+        }
+        if self.store.timeline.is_started() {
+            return Some(ErasureJob::RemoveVersions(Removal::begin(ranges, &mut self.store)));
         }
         if revision > self.store.compacted_revision {
             self.store.compact(revision);
@@ -127,6 +130,10 @@ impl Kv {
                     Some(next_key) => Some(ErasureJob::Delete { erasure, next_key, spared_keys }),
                     None => return self.queue_erasure(erasure, spared_keys),
                 }
+            }
+            ErasureJob::RemoveVersions(mut removal) => {
+                let is_complete = removal.advance(&mut self.store, SLICE_KEYS_MAX);
+                (!is_complete).then_some(ErasureJob::RemoveVersions(removal))
             }
             ErasureJob::FinishCompaction => {
                 self.continue_compaction(SLICE_KEYS_MAX);
@@ -195,14 +202,5 @@ impl QueuedErasure {
             spared_keys.push(Bytes::copy_from_slice(key));
         }
         false
-    }
-}
-
-/// Whether a key is within or before a range.
-fn precedes_end(key: &[u8], start: &[u8], range_end: &[u8]) -> bool {
-    match range_end {
-        [] => key <= start,
-        [0] => true,
-        _ => key < range_end,
     }
 }

@@ -90,6 +90,20 @@ impl ErasureCommand {
 impl ErasureRequest {
     /// The most spared keys that a reply names.
     pub const SPARED_KEYS_MAX: usize = 100;
+
+    /// Whether its range shares a key with another.
+    pub(crate) fn overlaps(&self, key: &[u8], range_end: &[u8]) -> bool {
+        precedes_end(key, &self.key, &self.range_end) && precedes_end(&self.key, key, range_end)
+    }
+}
+
+/// Whether a key is within or before a range.
+fn precedes_end(key: &[u8], start: &[u8], range_end: &[u8]) -> bool {
+    match range_end {
+        [] => key <= start,
+        [0] => true,
+        _ => key < range_end,
+    }
 }
 
 wire_enum!(ErasureCommand { 0 => Queue(account, request), 1 => Purge(number), 2 => Release(number), 3 => Postpone(duration_ms), 4 => Redate(now_ms) });

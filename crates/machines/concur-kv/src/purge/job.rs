@@ -1,6 +1,7 @@
 //! `ErasureJob` is the state of an erasure's command between two slices.
 
 use super::QueuedErasure;
+use crate::erasure::Removal;
 use bytes::Bytes;
 
 /// The rest of a partially applied command.
@@ -11,6 +12,7 @@ pub(crate) enum ErasureJob {
         next_key: Bytes,
         spared_keys: Vec<Bytes>,
     },
+    RemoveVersions(Removal),
     FinishCompaction,
     /// With per-key ordering, removes the tombstones from this key on.
     PurgeTombstones(Vec<u8>),

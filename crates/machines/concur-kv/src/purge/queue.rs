@@ -2,7 +2,9 @@
 
 use super::ErasureRequest;
 use crate::Revision;
+use crate::erasure::ErasedRange;
 use crate::hash::hash;
+use crate::timeline::{TIMELINE_PREFIX, erased_revision_of};
 use bytes::Bytes;
 use concur_base::{Change, Corrupt, Wire, wire_struct};
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,11 +138,13 @@ impl ErasureQueue {
     }
 
     /// Marks the erasures up to `number` as purged, and takes their ranges.
-    pub(crate) fn mark_purged(&mut self, number: u64) -> Vec<(Bytes, Bytes)> {
+    pub(crate) fn mark_purged(&mut self, number: u64) -> Vec<ErasedRange> {
         let mut ranges = Vec::new();
         let unpurged = self.erasures.range_mut(self.status.purged_number.saturating_add(1)..).map(|(_, erasure)| erasure);
         for erasure in unpurged.take_while(|erasure| erasure.number <= number) {
-            ranges.push((std::mem::take(&mut erasure.request.key), std::mem::take(&mut erasure.request.range_end)));
+            let key = std::mem::take(&mut erasure.request.key);
+            let range_end = std::mem::take(&mut erasure.request.range_end);
+            ranges.push(ErasedRange { key, range_end, revision: erasure.revision });
             self.changed_numbers.insert(erasure.number);
             self.status.purged_number = erasure.number;
             self.status.has_purged = true;
@@ -221,14 +225,15 @@ impl ErasureQueue {
     }
 }
 
-/// If a state entry belongs to the queue, the revision to which a copy without the queue must compact its history.
+/// If a state entry belongs to the queue or the timeline, the revision to which a copy without them must compact its history.
 ///
 /// # Errors
 ///
 /// If the entry is malformed.
 pub fn queued_revision(key: &[u8], value: &Bytes) -> Result<Option<Revision>, Corrupt> {
     Ok(match key {
-        [QUEUE_PREFIX] => Some(Revision(0)),
+        [TIMELINE_PREFIX] => Some(erased_revision_of(value)?.unwrap_or_default()),
+        [QUEUE_PREFIX] | [TIMELINE_PREFIX, ..] => Some(Revision(0)),
         [QUEUE_PREFIX, ..] => Some(QueuedErasure::from_bytes(value)?.revision),
         _ => None,
     })
