@@ -26,9 +26,9 @@ impl Store {
     /// This cleans only the state. The members' files keep the old bytes until they are scrubbed in a later epoch; `concur erase` does
     /// both. Permissions that name the key stay.
     ///
-    /// The namespace's **whole history is compacted**, and the client logs a warning of that. A watcher that has caught up gets the deletes
-    /// or a compaction error, and any other gets that error. If a session retries a command whose reply had the key, it learns only that
-    /// the command was applied.
+    /// Other keys keep their history, from feature level 9. But **reads at an earlier revision fail** as compacted, and the client logs a
+    /// warning of that. A watcher that has caught up gets the deletes or a compaction error, and any other gets that error. If a session
+    /// retries a command whose reply had the key, it learns only that the command was applied.
     ///
     /// # Errors
     ///
@@ -55,7 +55,7 @@ impl Store {
     /// As for [`erase`](Self::erase).
     pub async fn erase_range(&self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> Result<Erased, ClientError> {
         let erased = self.erase_without_warnings(Bytes::copy_from_slice(key.as_ref()), Bytes::copy_from_slice(range_end.as_ref())).await?;
-        tracing::warn!("`Store::erase` discards the store's whole history; with `Admin::erase_within`, readers keep their recent history");
+        tracing::warn!("`Store::erase` makes the store's paged reads and lagging watches fail; with `Admin::erase_within`, they continue");
         Ok(erased)
     }
 

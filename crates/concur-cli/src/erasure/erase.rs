@@ -19,11 +19,11 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Delete keys, and remove them and the namespace's whole history from every holder's files
+/// Delete keys, and remove them and their history from every holder's files
 ///
 /// In a tree, KEY is a node's path, and --prefix includes its descendants.
 ///
-/// For regular erasures in a store, use --within: they then share the work, and readers keep their recent history.
+/// For regular erasures in a store, use --within: they then share the work, and paged reads and lagging watches continue.
 #[derive(Debug, Args)]
 pub(crate) struct EraseArgs {
     #[command(flatten)]
@@ -71,9 +71,8 @@ impl EraseArgs {
 
         if !self.yes && !self.progress.request.dry_run {
             let subject = self.keyspace.as_deref().or(self.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace");
-            let keys = if self.history_only { "the history of the selected keys" } else { "the selected keys" };
-            let history = if self.within.is_some() { "older history" } else { "history" };
-            confirm_at_terminal(&format!("This erases {keys} of {subject}, and the {history} of the keys beside them"))?;
+            let keys = if self.history_only { "the history of the selected keys" } else { "the selected keys and their history" };
+            confirm_at_terminal(&format!("This erases {keys} in {subject}"))?;
         }
         if let Some(within) = self.within {
             let mut options = EraseWithinOptions::new(within);
@@ -124,7 +123,7 @@ impl EraseArgs {
             return outcome;
         }
         let key_count: u64 = erasures.values().map(|erasure| erasure.key_count).sum();
-        let extent = format!("{} and all history in {}", pluralise(key_count as usize, "key"), pluralise(erasures.len(), "shard"));
+        let extent = format!("{} with all versions in {}", pluralise(key_count as usize, "key"), pluralise(erasures.len(), "shard"));
         let mut value = json!({ "keyspace": keyspace, "deleted": key_count, "shards_left_out": left_out, "dry_run": request.dry_run });
         if request.dry_run {
             let planned = erasures.values().filter_map(|erasure| erasure.view.erasures.iter().find(|it| it.id == erasure.id));
@@ -220,7 +219,7 @@ fn receipt_text(log: &ReceiptLog, namespace: &NamespaceHistory, receipt: &Erasur
     let mut table = Table::default();
     let mut add_row = |label: &str, text: String| table.add_row([label.to_owned(), text]);
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
-    add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, noun), namespace.name));
+    add_row("erased", format!("{} of {}, with all versions{extent}", pluralise(receipt.key_count as usize, noun), namespace.name));
     add_row("scrubbed", or_dash(&join(receipt.scrubbed.keys())));
     caveats(log, namespace, receipt).into_iter().for_each(|(label, text)| add_row(label, text));
     if let Some(chain) = &log.chain {

@@ -86,11 +86,11 @@ pub(super) fn require_match(place: &str, parts: impl IntoIterator<Item = (u64, b
 }
 
 impl Admin {
-    /// [Erases](crate::Store::erase_range) a range of keys with the namespace's **whole history**, and orders every holder to scrub its
-    /// files. Bootstraps the directory if the cluster has none. The user must be an `admin` or the namespace's `root`.
+    /// [Erases](crate::Store::erase_range) a range of keys with all their versions, and orders every holder to scrub its files.
+    /// Bootstraps the directory if the cluster has none. The user must be an `admin` or the namespace's `root`.
     ///
-    /// In a store, it warns of that, because [`erase_within`](Self::erase_within) leaves readers their recent history. In a tree, `key` is
-    /// a node's path, and the range of that prefix stands for its subtree.
+    /// In a store, it warns that paged reads and lagging watches fail, which [`erase_within`](Self::erase_within) avoids. In a tree,
+    /// `key` is a node's path, and the range of that prefix stands for its subtree.
     ///
     /// # Errors
     ///
@@ -111,17 +111,17 @@ impl Admin {
 
         let is_tree = erasure.view.namespace(&erasure.namespace).is_some_and(|namespace| namespace.kind == concur_tree::KIND);
         if !is_tree {
-            self.warn_of_discarded_history(&erasure.namespace);
+            self.warn_of_failing_readers(&erasure.namespace);
         }
         require_match(&erasure.namespace, [(erasure.id, erasure.found_nothing)])?;
         Ok(erasure)
     }
 
     /// Also logs the warning, because the default listener discards it.
-    pub(super) fn warn_of_discarded_history(&self, place: &str) {
+    pub(super) fn warn_of_failing_readers(&self, place: &str) {
         let message = format!(
-            "without --within, an erasure discards the whole history of {place}, so its paged reads and lagging watches fail. \
-             With a deadline such as 24h, readers keep their recent history"
+            "without --within, an erasure makes the paged reads and lagging watches of {place} fail. With a deadline such as 24h, \
+             they continue"
         );
         tracing::warn!("{message}");
         self.connector.warn(&message);

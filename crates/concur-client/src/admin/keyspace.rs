@@ -105,7 +105,7 @@ impl KeyspaceAdmin {
         let unreached = results.succeeded.values().next().and_then(|erasure| unrouted_shards(&erasure.view, Some(&self.name)));
         unreached.iter().for_each(|warning| self.admin.connector.warn(warning));
         if !results.succeeded.is_empty() {
-            self.admin.warn_of_discarded_history(&format!("each affected shard of {}", self.name));
+            self.admin.warn_of_failing_readers(&format!("each affected shard of {}", self.name));
         }
         if results.check().is_ok() {
             super::erasure::require_match(&self.name, results.succeeded.values().map(|erasure| (erasure.id, erasure.found_nothing)))?;

@@ -91,7 +91,7 @@ pub enum AuditEvent {
     NamespaceRemoved,
     /// A client in this region saved a snapshot. Before feature level 5, this was recorded in place of the start.
     BackupSaved { region: String },
-    /// This many keys were erased from the namespace's state, with all history up to this revision.
+    /// This many keys were erased from the namespace's state, with all their versions up to this revision.
     KeysErased {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         erasure: u64,

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct EraseWithinOptions {
-    /// The time until the deadline, at most 366 days. Readers keep a quarter of it as history. Zero purges and scrubs at once.
+    /// The time until the deadline, at most 366 days. Readers may lag by a quarter of it. Zero purges and scrubs at once.
     pub within: Duration,
     /// The namespace; if `None`, the primary one.
     pub namespace: Option<String>,

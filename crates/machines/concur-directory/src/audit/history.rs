@@ -188,7 +188,7 @@ pub struct ErasureReceipt {
     pub operator: String,
     /// The number of keys that it deleted.
     pub key_count: u64,
-    /// The revision up to which it removed all history.
+    /// The revision up to which it removed the versions of its keys.
     pub revision: u64,
     /// The nodes that have scrubbed their files, each with the time.
     pub scrubbed: BTreeMap<String, u64>,

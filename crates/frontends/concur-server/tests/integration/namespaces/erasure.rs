@@ -103,7 +103,7 @@ async fn erasure_without_a_deadline_warns_that_it_discards_the_history() {
     admin.erase_within("first", "", &within("shop", Duration::ZERO)).await.unwrap();
     assert_eq!(warnings.try_recv().ok(), None);
     admin.erase("key", "", &EraseOptions { namespace: Some("shop".into()), ..EraseOptions::default() }).await.unwrap();
-    assert!(warnings.try_recv().unwrap().contains("discards the whole history of shop"));
+    assert!(warnings.try_recv().unwrap().contains("lagging watches of shop fail"));
     cluster.cluster.stop().await.unwrap();
 }
 
