@@ -134,6 +134,7 @@ fn adapt_to_shards(flag: Arg) -> Arg {
         "members" | "observers" | "txn_scope" => reject::<String>(flag),
         "etcd_port" | "zookeeper_port" => reject::<u16>(flag),
         "quota" => flag.help("Maximum size of each shard, in bytes or with a unit [default: each node's quota]"),
+        "history" => flag.help("How long each shard keeps old versions, such as 7d [default: that of the namespace `default`]"),
         "move_interval" => flag.help("Pause between two changes of a shard's members [default: 0]"),
         _ => flag,
     }
@@ -244,7 +245,7 @@ impl SetArgs {
 
 /// Fails if the command line asks for one change and a variable adds another.
 fn reject_inherited_changes(sources: &FlagSources) -> CliResult {
-    let fields = ["replicas", "survive", "regions", "jurisdiction", "lead", "quota", "share", "reads", "move_interval", "open"];
+    let fields = ["replicas", "survive", "regions", "jurisdiction", "lead", "quota", "share", "reads", "move_interval", "open", "history"];
     match fields.iter().find(|field| sources.is_from_environment(field)) {
         Some(field) if fields.iter().any(|field| sources.is_from_command_line(field)) => Err(Failure::new(
             ExitStatus::UsageError,

@@ -116,6 +116,8 @@ pub struct System {
     pub txn_scope: String,
     /// The keyspaces of a node list.
     pub keyspaces: Vec<Keyspace>,
+    /// The [`history`](Namespace::history) of the default namespace, and of every store and shard that has none of its own.
+    pub history: Option<Duration>,
 }
 
 /// How members exchange messages.
@@ -299,6 +301,9 @@ pub struct Namespace {
     /// Whether it needs no login although the cluster is protected; its own users and ACLs still apply. If `None`, it needs one unless it
     /// was open before an upgrade from release 0.1.2.
     pub open: Option<bool>,
+    /// How long the store keeps the old versions of its keys; if `None`, [`System::history`]. It needs a total order. When space is
+    /// short, the store keeps less, down to one hour. Without any setting, or with zero, each leader's own [`Retention`](crate::Retention) applies.
+    pub history: Option<Duration>,
 }
 
 /// The timeouts of a system.
@@ -376,6 +381,7 @@ impl Default for System {
             reads: None,
             txn_scope: String::new(),
             keyspaces: Vec::new(),
+            history: None,
         }
     }
 }
@@ -455,6 +461,7 @@ impl Namespace {
             move_interval: None,
             local_reads: None,
             open: None,
+            history: None,
         }
     }
 

@@ -7,6 +7,7 @@ mod capacity;
 mod consensus;
 pub(crate) mod explanations;
 pub(crate) mod finding;
+mod history;
 mod keyspaces;
 mod local_reads;
 mod names;
@@ -49,6 +50,7 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
         check_timeouts,
         check_limits,
         check_smallest_sizes,
+        history::check_history,
         check_namespaces,
         local_reads::check_local_reads,
         keyspaces::check_keyspaces,

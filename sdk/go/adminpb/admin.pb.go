@@ -409,7 +409,7 @@ func (x Problem_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Problem_Kind.Descriptor instead.
 func (Problem_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{13, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{14, 0}
 }
 
 type Operation_State int32
@@ -462,7 +462,7 @@ func (x Operation_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Operation_State.Descriptor instead.
 func (Operation_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{22, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type Node_State int32
@@ -515,7 +515,7 @@ func (x Node_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Node_State.Descriptor instead.
 func (Node_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{28, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{29, 0}
 }
 
 type Namespace_State int32
@@ -576,7 +576,7 @@ func (x Namespace_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_State.Descriptor instead.
 func (Namespace_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36, 0}
 }
 
 // The failure that a majority of the voters must survive. A request may also state the number of a NewerSurvival.
@@ -623,7 +623,7 @@ func (x Namespace_Survival) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Survival.Descriptor instead.
 func (Namespace_Survival) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36, 1}
 }
 
 // The values of feature level 8. They continue the numbers of Survival, which released programs match in full.
@@ -674,7 +674,7 @@ func (x Namespace_NewerSurvival) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_NewerSurvival.Descriptor instead.
 func (Namespace_NewerSurvival) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36, 2}
 }
 
 type Member_Role int32
@@ -727,7 +727,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57, 0}
 }
 
 type Quorums_Rule int32
@@ -782,7 +782,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -970,7 +970,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79, 0}
 }
 
 type AuditEntry_Origin int32
@@ -1020,7 +1020,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79, 1}
 }
 
 type AuditEntry_Cause int32
@@ -1070,7 +1070,7 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79, 2}
 }
 
 type CutBackupRequest_Step int32
@@ -1126,7 +1126,7 @@ func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CutBackupRequest_Step.Descriptor instead.
 func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80, 0}
 }
 
 type RequestRecord_Outcome int32
@@ -1176,7 +1176,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{133, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{134, 0}
 }
 
 type Rejection struct {
@@ -1687,7 +1687,9 @@ type NodeStatus struct {
 	// Whether its file is a node list that has a namespace or a route that the cluster lacks, or another strategy or other quorums.
 	HasUnappliedFile bool `protobuf:"varint,10,opt,name=has_unapplied_file,json=hasUnappliedFile,proto3" json:"has_unapplied_file,omitempty"`
 	// The certificates of its next handshakes. Empty if it uses no TLS, or its release does not report them.
-	Certificates  []*LoadedCertificates `protobuf:"bytes,11,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	Certificates []*LoadedCertificates `protobuf:"bytes,11,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// Its clock when it made this report, in milliseconds since 1970; 0 if its release does not report it.
+	TimeMs        uint64 `protobuf:"varint,12,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1797,6 +1799,13 @@ func (x *NodeStatus) GetCertificates() []*LoadedCertificates {
 		return x.Certificates
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
 }
 
 // The certificates that one of a node's listeners, or its dialer, has loaded.
@@ -1994,7 +2003,9 @@ type ReplicaStatus struct {
 	MemberId uint64 `protobuf:"varint,23,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	LeaderId uint64 `protobuf:"varint,24,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// The size of the node's state file.
-	DiskBytes     uint64 `protobuf:"varint,25,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
+	DiskBytes uint64 `protobuf:"varint,25,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
+	// Absent unless the namespace is a store that records the times of its revisions.
+	History       *RetainedHistory `protobuf:"bytes,26,opt,name=history,proto3" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2204,6 +2215,103 @@ func (x *ReplicaStatus) GetDiskBytes() uint64 {
 	return 0
 }
 
+func (x *ReplicaStatus) GetHistory() *RetainedHistory {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+// How much history a store has.
+type RetainedHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How far back it can be read by time.
+	RetainedMs uint64 `protobuf:"varint,1,opt,name=retained_ms,json=retainedMs,proto3" json:"retained_ms,omitempty"`
+	// Its setting `history`; 0 if it has none.
+	PeriodMs uint64 `protobuf:"varint,2,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`
+	// The number of versions that only the history has, and their part of the quota.
+	OldVersions uint64 `protobuf:"varint,3,opt,name=old_versions,json=oldVersions,proto3" json:"old_versions,omitempty"`
+	OldBytes    uint64 `protobuf:"varint,4,opt,name=old_bytes,json=oldBytes,proto3" json:"old_bytes,omitempty"`
+	// Whether it has less than that period because space was short.
+	HasYielded bool `protobuf:"varint,5,opt,name=has_yielded,json=hasYielded,proto3" json:"has_yielded,omitempty"`
+	// Whether the setting overrides this node's flag `--auto-compaction-retention`.
+	OverridesFlag bool `protobuf:"varint,6,opt,name=overrides_flag,json=overridesFlag,proto3" json:"overrides_flag,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetainedHistory) Reset() {
+	*x = RetainedHistory{}
+	mi := &file_concur_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetainedHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetainedHistory) ProtoMessage() {}
+
+func (x *RetainedHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetainedHistory.ProtoReflect.Descriptor instead.
+func (*RetainedHistory) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RetainedHistory) GetRetainedMs() uint64 {
+	if x != nil {
+		return x.RetainedMs
+	}
+	return 0
+}
+
+func (x *RetainedHistory) GetPeriodMs() uint64 {
+	if x != nil {
+		return x.PeriodMs
+	}
+	return 0
+}
+
+func (x *RetainedHistory) GetOldVersions() uint64 {
+	if x != nil {
+		return x.OldVersions
+	}
+	return 0
+}
+
+func (x *RetainedHistory) GetOldBytes() uint64 {
+	if x != nil {
+		return x.OldBytes
+	}
+	return 0
+}
+
+func (x *RetainedHistory) GetHasYielded() bool {
+	if x != nil {
+		return x.HasYielded
+	}
+	return false
+}
+
+func (x *RetainedHistory) GetOverridesFlag() bool {
+	if x != nil {
+		return x.OverridesFlag
+	}
+	return false
+}
+
 type NamespaceStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2219,7 +2327,7 @@ type NamespaceStatus struct {
 
 func (x *NamespaceStatus) Reset() {
 	*x = NamespaceStatus{}
-	mi := &file_concur_admin_proto_msgTypes[12]
+	mi := &file_concur_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2231,7 +2339,7 @@ func (x *NamespaceStatus) String() string {
 func (*NamespaceStatus) ProtoMessage() {}
 
 func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[12]
+	mi := &file_concur_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2244,7 +2352,7 @@ func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceStatus.ProtoReflect.Descriptor instead.
 func (*NamespaceStatus) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{12}
+	return file_concur_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NamespaceStatus) GetName() string {
@@ -2303,7 +2411,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_concur_admin_proto_msgTypes[13]
+	mi := &file_concur_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2423,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[13]
+	mi := &file_concur_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2436,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{13}
+	return file_concur_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Problem) GetKind() Problem_Kind {
@@ -2360,7 +2468,7 @@ type GetClusterRequest struct {
 
 func (x *GetClusterRequest) Reset() {
 	*x = GetClusterRequest{}
-	mi := &file_concur_admin_proto_msgTypes[14]
+	mi := &file_concur_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2480,7 @@ func (x *GetClusterRequest) String() string {
 func (*GetClusterRequest) ProtoMessage() {}
 
 func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[14]
+	mi := &file_concur_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2493,7 @@ func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{14}
+	return file_concur_admin_proto_rawDescGZIP(), []int{15}
 }
 
 type BootstrapRequest struct {
@@ -2397,7 +2505,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_concur_admin_proto_msgTypes[15]
+	mi := &file_concur_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2409,7 +2517,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[15]
+	mi := &file_concur_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2422,7 +2530,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{15}
+	return file_concur_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BootstrapRequest) GetDryRun() bool {
@@ -2468,7 +2576,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_concur_admin_proto_msgTypes[16]
+	mi := &file_concur_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2588,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[16]
+	mi := &file_concur_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2601,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{16}
+	return file_concur_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Cluster) GetHasDirectory() bool {
@@ -2636,7 +2744,7 @@ type Succession struct {
 
 func (x *Succession) Reset() {
 	*x = Succession{}
-	mi := &file_concur_admin_proto_msgTypes[17]
+	mi := &file_concur_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2648,7 +2756,7 @@ func (x *Succession) String() string {
 func (*Succession) ProtoMessage() {}
 
 func (x *Succession) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[17]
+	mi := &file_concur_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2661,7 +2769,7 @@ func (x *Succession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Succession.ProtoReflect.Descriptor instead.
 func (*Succession) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{17}
+	return file_concur_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Succession) GetNamespace() string {
@@ -2728,7 +2836,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_concur_admin_proto_msgTypes[18]
+	mi := &file_concur_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +2848,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[18]
+	mi := &file_concur_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +2861,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{18}
+	return file_concur_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Move) GetNamespace() string {
@@ -2810,7 +2918,7 @@ type PendingErasure struct {
 
 func (x *PendingErasure) Reset() {
 	*x = PendingErasure{}
-	mi := &file_concur_admin_proto_msgTypes[19]
+	mi := &file_concur_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +2930,7 @@ func (x *PendingErasure) String() string {
 func (*PendingErasure) ProtoMessage() {}
 
 func (x *PendingErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[19]
+	mi := &file_concur_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +2943,7 @@ func (x *PendingErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingErasure.ProtoReflect.Descriptor instead.
 func (*PendingErasure) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{19}
+	return file_concur_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PendingErasure) GetId() uint64 {
@@ -2878,7 +2986,7 @@ type ErasureBacklog struct {
 
 func (x *ErasureBacklog) Reset() {
 	*x = ErasureBacklog{}
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2998,7 @@ func (x *ErasureBacklog) String() string {
 func (*ErasureBacklog) ProtoMessage() {}
 
 func (x *ErasureBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3011,7 @@ func (x *ErasureBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErasureBacklog.ProtoReflect.Descriptor instead.
 func (*ErasureBacklog) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{20}
+	return file_concur_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ErasureBacklog) GetNamespace() string {
@@ -2966,7 +3074,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3086,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3099,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{21}
+	return file_concur_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetOperationRequest) GetName() string {
@@ -3025,7 +3133,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3145,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3158,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{22}
+	return file_concur_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Operation) GetName() string {
@@ -3094,7 +3202,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3214,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3227,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{23}
+	return file_concur_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Region) GetName() string {
@@ -3151,7 +3259,7 @@ type ListRegionsRequest struct {
 
 func (x *ListRegionsRequest) Reset() {
 	*x = ListRegionsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3271,7 @@ func (x *ListRegionsRequest) String() string {
 func (*ListRegionsRequest) ProtoMessage() {}
 
 func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3284,7 @@ func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRegionsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{24}
+	return file_concur_admin_proto_rawDescGZIP(), []int{25}
 }
 
 type ListRegionsResponse struct {
@@ -3189,7 +3297,7 @@ type ListRegionsResponse struct {
 
 func (x *ListRegionsResponse) Reset() {
 	*x = ListRegionsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3309,7 @@ func (x *ListRegionsResponse) String() string {
 func (*ListRegionsResponse) ProtoMessage() {}
 
 func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3322,7 @@ func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRegionsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{25}
+	return file_concur_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListRegionsResponse) GetRegions() []*Region {
@@ -3251,7 +3359,7 @@ type AddRegionRequest struct {
 
 func (x *AddRegionRequest) Reset() {
 	*x = AddRegionRequest{}
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3371,7 @@ func (x *AddRegionRequest) String() string {
 func (*AddRegionRequest) ProtoMessage() {}
 
 func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3384,7 @@ func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRegionRequest.ProtoReflect.Descriptor instead.
 func (*AddRegionRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{26}
+	return file_concur_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AddRegionRequest) GetName() string {
@@ -3345,7 +3453,7 @@ type RegionResponse struct {
 
 func (x *RegionResponse) Reset() {
 	*x = RegionResponse{}
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3465,7 @@ func (x *RegionResponse) String() string {
 func (*RegionResponse) ProtoMessage() {}
 
 func (x *RegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3478,7 @@ func (x *RegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionResponse.ProtoReflect.Descriptor instead.
 func (*RegionResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{27}
+	return file_concur_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RegionResponse) GetRegion() *Region {
@@ -3418,7 +3526,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3538,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3551,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{28}
+	return file_concur_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Node) GetName() string {
@@ -3566,7 +3674,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3578,7 +3686,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3591,7 +3699,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{29}
+	return file_concur_admin_proto_rawDescGZIP(), []int{30}
 }
 
 type ListNodesResponse struct {
@@ -3604,7 +3712,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3724,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3737,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{30}
+	return file_concur_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3663,7 +3771,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +3783,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +3796,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{31}
+	return file_concur_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AddNodeRequest) GetName() string {
@@ -3745,7 +3853,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3865,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3878,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{32}
+	return file_concur_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeRequest) GetName() string {
@@ -3815,7 +3923,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +3935,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +3948,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{33}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -3891,7 +3999,7 @@ type NodeResponse struct {
 
 func (x *NodeResponse) Reset() {
 	*x = NodeResponse{}
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3903,7 +4011,7 @@ func (x *NodeResponse) String() string {
 func (*NodeResponse) ProtoMessage() {}
 
 func (x *NodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3916,7 +4024,7 @@ func (x *NodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResponse.ProtoReflect.Descriptor instead.
 func (*NodeResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NodeResponse) GetNode() *Node {
@@ -4030,7 +4138,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4150,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4163,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Namespace) GetName() string {
@@ -4391,7 +4499,7 @@ type TieBreak struct {
 
 func (x *TieBreak) Reset() {
 	*x = TieBreak{}
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4403,7 +4511,7 @@ func (x *TieBreak) String() string {
 func (*TieBreak) ProtoMessage() {}
 
 func (x *TieBreak) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4416,7 +4524,7 @@ func (x *TieBreak) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TieBreak.ProtoReflect.Descriptor instead.
 func (*TieBreak) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{36}
+	return file_concur_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TieBreak) GetEpoch() uint64 {
@@ -4443,7 +4551,7 @@ type MemberWeight struct {
 
 func (x *MemberWeight) Reset() {
 	*x = MemberWeight{}
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4455,7 +4563,7 @@ func (x *MemberWeight) String() string {
 func (*MemberWeight) ProtoMessage() {}
 
 func (x *MemberWeight) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4468,7 +4576,7 @@ func (x *MemberWeight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberWeight.ProtoReflect.Descriptor instead.
 func (*MemberWeight) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{37}
+	return file_concur_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MemberWeight) GetName() string {
@@ -4495,7 +4603,7 @@ type NameList struct {
 
 func (x *NameList) Reset() {
 	*x = NameList{}
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4615,7 @@ func (x *NameList) String() string {
 func (*NameList) ProtoMessage() {}
 
 func (x *NameList) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4628,7 @@ func (x *NameList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameList.ProtoReflect.Descriptor instead.
 func (*NameList) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{38}
+	return file_concur_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NameList) GetNames() []string {
@@ -4548,14 +4656,17 @@ type Settings struct {
 	// The lease with which every member serves strong reads from its own copy, up to 500; 0 for none. Each write waits 1.25 times as long.
 	LocalReadsMs *uint64 `protobuf:"varint,8,opt,name=local_reads_ms,json=localReadsMs,proto3,oneof" json:"local_reads_ms,omitempty"`
 	// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. `true` needs the consent `open:NAME`.
-	Open          *bool `protobuf:"varint,9,opt,name=open,proto3,oneof" json:"open,omitempty"`
+	Open *bool `protobuf:"varint,9,opt,name=open,proto3,oneof" json:"open,omitempty"`
+	// How long a store with a total order keeps old versions, from one second to 100 years; 0 leaves that to the nodes' flags. A new store
+	// without a value copies that of `default`. Shortening or removing it needs the consent `clients:NAME`.
+	HistoryMs     *uint64 `protobuf:"varint,10,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4567,7 +4678,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4580,7 +4691,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{39}
+	return file_concur_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Settings) GetQuotaBytes() uint64 {
@@ -4646,6 +4757,13 @@ func (x *Settings) GetOpen() bool {
 	return false
 }
 
+func (x *Settings) GetHistoryMs() uint64 {
+	if x != nil && x.HistoryMs != nil {
+		return *x.HistoryMs
+	}
+	return 0
+}
+
 // Why a namespace cannot serve clients.
 type Outage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4658,7 +4776,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4788,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4801,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{40}
+	return file_concur_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Outage) GetIsDataLost() bool {
@@ -4708,7 +4826,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4720,7 +4838,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4733,7 +4851,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{41}
+	return file_concur_admin_proto_rawDescGZIP(), []int{42}
 }
 
 type ListNamespacesResponse struct {
@@ -4746,7 +4864,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4758,7 +4876,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4771,7 +4889,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{42}
+	return file_concur_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4797,7 +4915,7 @@ type GetNamespaceRequest struct {
 
 func (x *GetNamespaceRequest) Reset() {
 	*x = GetNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4809,7 +4927,7 @@ func (x *GetNamespaceRequest) String() string {
 func (*GetNamespaceRequest) ProtoMessage() {}
 
 func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4822,7 +4940,7 @@ func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{43}
+	return file_concur_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetNamespaceRequest) GetName() string {
@@ -4842,7 +4960,7 @@ type GetNamespaceResponse struct {
 
 func (x *GetNamespaceResponse) Reset() {
 	*x = GetNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4854,7 +4972,7 @@ func (x *GetNamespaceResponse) String() string {
 func (*GetNamespaceResponse) ProtoMessage() {}
 
 func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4867,7 +4985,7 @@ func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{44}
+	return file_concur_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetNamespaceResponse) GetNamespace() *Namespace {
@@ -4914,7 +5032,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5044,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5057,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateNamespaceRequest) GetName() string {
@@ -5083,7 +5201,7 @@ type UpdateNamespaceRequest struct {
 
 func (x *UpdateNamespaceRequest) Reset() {
 	*x = UpdateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5095,7 +5213,7 @@ func (x *UpdateNamespaceRequest) String() string {
 func (*UpdateNamespaceRequest) ProtoMessage() {}
 
 func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5108,7 +5226,7 @@ func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateNamespaceRequest) GetName() string {
@@ -5252,7 +5370,7 @@ type QuorumOrder struct {
 
 func (x *QuorumOrder) Reset() {
 	*x = QuorumOrder{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5264,7 +5382,7 @@ func (x *QuorumOrder) String() string {
 func (*QuorumOrder) ProtoMessage() {}
 
 func (x *QuorumOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5277,7 +5395,7 @@ func (x *QuorumOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuorumOrder.ProtoReflect.Descriptor instead.
 func (*QuorumOrder) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *QuorumOrder) GetEpoch() uint64 {
@@ -5308,7 +5426,7 @@ type RemoveNamespaceRequest struct {
 
 func (x *RemoveNamespaceRequest) Reset() {
 	*x = RemoveNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5320,7 +5438,7 @@ func (x *RemoveNamespaceRequest) String() string {
 func (*RemoveNamespaceRequest) ProtoMessage() {}
 
 func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5333,7 +5451,7 @@ func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveNamespaceRequest) GetName() string {
@@ -5383,7 +5501,7 @@ type CancelNamespaceChangeRequest struct {
 
 func (x *CancelNamespaceChangeRequest) Reset() {
 	*x = CancelNamespaceChangeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5513,7 @@ func (x *CancelNamespaceChangeRequest) String() string {
 func (*CancelNamespaceChangeRequest) ProtoMessage() {}
 
 func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5526,7 @@ func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelNamespaceChangeRequest.ProtoReflect.Descriptor instead.
 func (*CancelNamespaceChangeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CancelNamespaceChangeRequest) GetName() string {
@@ -5458,7 +5576,7 @@ type RecoverNamespaceRequest struct {
 
 func (x *RecoverNamespaceRequest) Reset() {
 	*x = RecoverNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5588,7 @@ func (x *RecoverNamespaceRequest) String() string {
 func (*RecoverNamespaceRequest) ProtoMessage() {}
 
 func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5601,7 @@ func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RecoverNamespaceRequest) GetName() string {
@@ -5548,7 +5666,7 @@ type RecoverNamespaceResponse struct {
 
 func (x *RecoverNamespaceResponse) Reset() {
 	*x = RecoverNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5678,7 @@ func (x *RecoverNamespaceResponse) String() string {
 func (*RecoverNamespaceResponse) ProtoMessage() {}
 
 func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5691,7 @@ func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RecoverNamespaceResponse) GetSuccession() *Succession {
@@ -5608,7 +5726,7 @@ type ReleaseFormerCopiesRequest struct {
 
 func (x *ReleaseFormerCopiesRequest) Reset() {
 	*x = ReleaseFormerCopiesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5620,7 +5738,7 @@ func (x *ReleaseFormerCopiesRequest) String() string {
 func (*ReleaseFormerCopiesRequest) ProtoMessage() {}
 
 func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5633,7 +5751,7 @@ func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFormerCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseFormerCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReleaseFormerCopiesRequest) GetName() string {
@@ -5673,7 +5791,7 @@ type SetTransactionScopeRequest struct {
 
 func (x *SetTransactionScopeRequest) Reset() {
 	*x = SetTransactionScopeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5685,7 +5803,7 @@ func (x *SetTransactionScopeRequest) String() string {
 func (*SetTransactionScopeRequest) ProtoMessage() {}
 
 func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5698,7 +5816,7 @@ func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
 func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetTransactionScopeRequest) GetName() string {
@@ -5756,7 +5874,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5768,7 +5886,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5781,7 +5899,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -5820,7 +5938,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5950,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5963,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -5908,7 +6026,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5920,7 +6038,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5933,7 +6051,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Member) GetName() string {
@@ -6006,7 +6124,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6018,7 +6136,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6031,7 +6149,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -6072,7 +6190,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6202,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6215,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -6127,7 +6245,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6139,7 +6257,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6152,7 +6270,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -6210,7 +6328,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6222,7 +6340,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6235,7 +6353,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -6323,7 +6441,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6335,7 +6453,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6348,7 +6466,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -6407,7 +6525,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6419,7 +6537,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6432,7 +6550,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -6490,7 +6608,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6502,7 +6620,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6515,7 +6633,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -6566,7 +6684,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6578,7 +6696,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6591,7 +6709,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -6642,7 +6760,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6654,7 +6772,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6667,7 +6785,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -6712,7 +6830,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6724,7 +6842,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6737,7 +6855,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -6812,7 +6930,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6824,7 +6942,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6837,7 +6955,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -6909,7 +7027,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +7039,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7052,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -7006,7 +7124,7 @@ type EraseWithinRequest struct {
 
 func (x *EraseWithinRequest) Reset() {
 	*x = EraseWithinRequest{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7018,7 +7136,7 @@ func (x *EraseWithinRequest) String() string {
 func (*EraseWithinRequest) ProtoMessage() {}
 
 func (x *EraseWithinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7031,7 +7149,7 @@ func (x *EraseWithinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseWithinRequest.ProtoReflect.Descriptor instead.
 func (*EraseWithinRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *EraseWithinRequest) GetNamespace() string {
@@ -7134,7 +7252,7 @@ type EraseWithinResponse struct {
 
 func (x *EraseWithinResponse) Reset() {
 	*x = EraseWithinResponse{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7264,7 @@ func (x *EraseWithinResponse) String() string {
 func (*EraseWithinResponse) ProtoMessage() {}
 
 func (x *EraseWithinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7277,7 @@ func (x *EraseWithinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseWithinResponse.ProtoReflect.Descriptor instead.
 func (*EraseWithinResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *EraseWithinResponse) GetErasureId() uint64 {
@@ -7231,7 +7349,7 @@ type GetReceiptRequest struct {
 
 func (x *GetReceiptRequest) Reset() {
 	*x = GetReceiptRequest{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7243,7 +7361,7 @@ func (x *GetReceiptRequest) String() string {
 func (*GetReceiptRequest) ProtoMessage() {}
 
 func (x *GetReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7256,7 +7374,7 @@ func (x *GetReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetReceiptRequest) GetErasureId() uint64 {
@@ -7285,7 +7403,7 @@ type ListOpenReceiptsRequest struct {
 
 func (x *ListOpenReceiptsRequest) Reset() {
 	*x = ListOpenReceiptsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7297,7 +7415,7 @@ func (x *ListOpenReceiptsRequest) String() string {
 func (*ListOpenReceiptsRequest) ProtoMessage() {}
 
 func (x *ListOpenReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7310,7 +7428,7 @@ func (x *ListOpenReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOpenReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListOpenReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListOpenReceiptsRequest) GetAfterId() uint64 {
@@ -7339,7 +7457,7 @@ type ListOpenReceiptsResponse struct {
 
 func (x *ListOpenReceiptsResponse) Reset() {
 	*x = ListOpenReceiptsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7351,7 +7469,7 @@ func (x *ListOpenReceiptsResponse) String() string {
 func (*ListOpenReceiptsResponse) ProtoMessage() {}
 
 func (x *ListOpenReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7364,7 +7482,7 @@ func (x *ListOpenReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOpenReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListOpenReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListOpenReceiptsResponse) GetReceipts() []*ReceiptStatus {
@@ -7404,7 +7522,7 @@ type ReceiptStatus struct {
 
 func (x *ReceiptStatus) Reset() {
 	*x = ReceiptStatus{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7416,7 +7534,7 @@ func (x *ReceiptStatus) String() string {
 func (*ReceiptStatus) ProtoMessage() {}
 
 func (x *ReceiptStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7429,7 +7547,7 @@ func (x *ReceiptStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptStatus.ProtoReflect.Descriptor instead.
 func (*ReceiptStatus) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReceiptStatus) GetErasureId() uint64 {
@@ -7505,7 +7623,7 @@ type RemainingCopy struct {
 
 func (x *RemainingCopy) Reset() {
 	*x = RemainingCopy{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7517,7 +7635,7 @@ func (x *RemainingCopy) String() string {
 func (*RemainingCopy) ProtoMessage() {}
 
 func (x *RemainingCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +7648,7 @@ func (x *RemainingCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemainingCopy.ProtoReflect.Descriptor instead.
 func (*RemainingCopy) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RemainingCopy) GetKind() string {
@@ -7576,7 +7694,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7706,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7719,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -7645,7 +7763,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7657,7 +7775,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7670,7 +7788,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -7743,7 +7861,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7755,7 +7873,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7768,7 +7886,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -7992,7 +8110,7 @@ type CutBackupRequest struct {
 
 func (x *CutBackupRequest) Reset() {
 	*x = CutBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8004,7 +8122,7 @@ func (x *CutBackupRequest) String() string {
 func (*CutBackupRequest) ProtoMessage() {}
 
 func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8017,7 +8135,7 @@ func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
 func (*CutBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CutBackupRequest) GetNamespace() string {
@@ -8075,7 +8193,7 @@ type CutBackupResponse struct {
 
 func (x *CutBackupResponse) Reset() {
 	*x = CutBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8087,7 +8205,7 @@ func (x *CutBackupResponse) String() string {
 func (*CutBackupResponse) ProtoMessage() {}
 
 func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8100,7 +8218,7 @@ func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
 func (*CutBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CutBackupResponse) GetVersion() uint64 {
@@ -8138,7 +8256,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8150,7 +8268,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8163,7 +8281,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -8204,7 +8322,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8216,7 +8334,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8229,7 +8347,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -8251,7 +8369,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8263,7 +8381,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8276,7 +8394,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -8312,7 +8430,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8324,7 +8442,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8337,7 +8455,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -8368,7 +8486,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8380,7 +8498,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8393,7 +8511,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Operator) GetName() string {
@@ -8433,7 +8551,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8445,7 +8563,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8458,7 +8576,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -8488,7 +8606,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8500,7 +8618,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8513,7 +8631,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -8566,7 +8684,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8578,7 +8696,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8591,7 +8709,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ResumeDirectoryResponse struct {
@@ -8602,7 +8720,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8614,7 +8732,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8627,7 +8745,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{89}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type RestoreTarget struct {
@@ -8643,14 +8761,17 @@ type RestoreTarget struct {
 	KeepOpen bool `protobuf:"varint,4,opt,name=keep_open,json=keepOpen,proto3" json:"keep_open,omitempty"`
 	// Whether a replaced store keeps its present users, roles and auth switch, instead of getting the saved ones. If it is absent, the store
 	// keeps them if a copy of it is reachable, and the snapshot was saved from it while a present node was a member.
-	KeepUsers     *bool `protobuf:"varint,5,opt,name=keep_users,json=keepUsers,proto3,oneof" json:"keep_users,omitempty"`
+	KeepUsers *bool `protobuf:"varint,5,opt,name=keep_users,json=keepUsers,proto3,oneof" json:"keep_users,omitempty"`
+	// Whether a store keeps its revisions and its history. It does so only from feature level 9, and under a name that the audit log does
+	// not have. Set it only if that log has had no gap since the snapshot was saved: a client must never see a revision twice.
+	KeepHistory   bool `protobuf:"varint,6,opt,name=keep_history,json=keepHistory,proto3" json:"keep_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8662,7 +8783,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8675,7 +8796,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -8713,6 +8834,13 @@ func (x *RestoreTarget) GetKeepUsers() bool {
 	return false
 }
 
+func (x *RestoreTarget) GetKeepHistory() bool {
+	if x != nil {
+		return x.KeepHistory
+	}
+	return false
+}
+
 type PlanRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id that the namespace will have.
@@ -8729,7 +8857,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8741,7 +8869,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8754,7 +8882,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -8797,7 +8925,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8809,7 +8937,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8822,7 +8950,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -8848,7 +8976,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8860,7 +8988,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8873,7 +9001,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -8895,7 +9023,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8907,7 +9035,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8920,7 +9048,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -8949,7 +9077,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8961,7 +9089,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8974,7 +9102,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -9007,7 +9135,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9019,7 +9147,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9032,7 +9160,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -9050,7 +9178,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9062,7 +9190,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9075,7 +9203,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type ListOperatorsResponse struct {
@@ -9095,7 +9223,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9107,7 +9235,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9120,7 +9248,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -9171,7 +9299,7 @@ type AccessExemptions struct {
 
 func (x *AccessExemptions) Reset() {
 	*x = AccessExemptions{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9183,7 +9311,7 @@ func (x *AccessExemptions) String() string {
 func (*AccessExemptions) ProtoMessage() {}
 
 func (x *AccessExemptions) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9196,7 +9324,7 @@ func (x *AccessExemptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessExemptions.ProtoReflect.Descriptor instead.
 func (*AccessExemptions) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AccessExemptions) GetOpenNamespaces() []string {
@@ -9226,7 +9354,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9238,7 +9366,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9251,7 +9379,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -9290,7 +9418,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9302,7 +9430,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9315,7 +9443,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // A field that is not set keeps its value.
@@ -9331,7 +9459,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9343,7 +9471,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9356,7 +9484,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -9395,7 +9523,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9407,7 +9535,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9420,7 +9548,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 type RemoveOperatorRequest struct {
@@ -9432,7 +9560,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9444,7 +9572,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9457,7 +9585,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -9475,7 +9603,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9487,7 +9615,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9500,7 +9628,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 type SetStrictAccessRequest struct {
@@ -9513,7 +9641,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9525,7 +9653,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9538,7 +9666,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -9556,7 +9684,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9568,7 +9696,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9581,7 +9709,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 type ExportUsersRequest struct {
@@ -9593,7 +9721,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9605,7 +9733,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9618,7 +9746,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -9639,7 +9767,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9651,7 +9779,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9664,7 +9792,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -9700,7 +9828,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9712,7 +9840,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9725,7 +9853,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *StoreUser) GetName() string {
@@ -9766,7 +9894,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9778,7 +9906,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9791,7 +9919,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *StoreRole) GetName() string {
@@ -9820,7 +9948,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9832,7 +9960,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9845,7 +9973,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -9886,7 +10014,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9898,7 +10026,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9911,7 +10039,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -9937,7 +10065,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9949,7 +10077,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9962,7 +10090,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -9981,7 +10109,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9993,7 +10121,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10006,7 +10134,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -10026,7 +10154,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10038,7 +10166,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10051,7 +10179,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -10070,7 +10198,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10082,7 +10210,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10095,7 +10223,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -10121,7 +10249,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10133,7 +10261,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10146,7 +10274,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -10197,7 +10325,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10209,7 +10337,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10222,7 +10350,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -10249,7 +10377,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10261,7 +10389,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10274,7 +10402,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Keyspace) GetName() string {
@@ -10307,7 +10435,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10319,7 +10447,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10332,7 +10460,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -10390,7 +10518,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10402,7 +10530,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10415,7 +10543,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -10451,7 +10579,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10463,7 +10591,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10476,7 +10604,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{123}
+	return file_concur_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -10524,7 +10652,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10536,7 +10664,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10549,7 +10677,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{124}
+	return file_concur_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -10661,7 +10789,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10673,7 +10801,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10686,7 +10814,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{125}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -10753,7 +10881,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10765,7 +10893,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10778,7 +10906,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{126}
+	return file_concur_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -10829,7 +10957,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10841,7 +10969,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10854,7 +10982,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{127}
+	return file_concur_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -10902,7 +11030,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10914,7 +11042,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10927,7 +11055,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{128}
+	return file_concur_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -10981,7 +11109,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10993,7 +11121,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11006,7 +11134,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{129}
+	return file_concur_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -11052,7 +11180,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11064,7 +11192,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11077,7 +11205,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{130}
+	return file_concur_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -11125,7 +11253,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11137,7 +11265,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11150,7 +11278,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{131}
+	return file_concur_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -11210,7 +11338,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11222,7 +11350,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11235,7 +11363,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{132}
+	return file_concur_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -11313,7 +11441,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11325,7 +11453,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11338,7 +11466,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{133}
+	return file_concur_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -11509,7 +11637,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[134]
+	mi := &file_concur_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11521,7 +11649,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[134]
+	mi := &file_concur_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11534,7 +11662,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{134}
+	return file_concur_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -11612,7 +11740,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
 	"\tcondition\x18\x03 \x01(\tR\tcondition\x12%\n" +
-	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\xd7\x04\n" +
+	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\xf0\x04\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -11626,7 +11754,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\bsettings\x18\t \x03(\v2).concur.admin.v1.NodeStatus.SettingsEntryR\bsettings\x12,\n" +
 	"\x12has_unapplied_file\x18\n" +
 	" \x01(\bR\x10hasUnappliedFile\x12G\n" +
-	"\fcertificates\x18\v \x03(\v2#.concur.admin.v1.LoadedCertificatesR\fcertificates\x1a;\n" +
+	"\fcertificates\x18\v \x03(\v2#.concur.admin.v1.LoadedCertificatesR\fcertificates\x12\x17\n" +
+	"\atime_ms\x18\f \x01(\x04R\x06timeMs\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x01\n" +
@@ -11641,7 +11770,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vfingerprint\x18\x03 \x01(\tR\vfingerprint\x12 \n" +
 	"\fnot_before_s\x18\x04 \x01(\x04R\n" +
 	"notBeforeS\x12\x1e\n" +
-	"\vnot_after_s\x18\x05 \x01(\x04R\tnotAfterS\"\x9c\x06\n" +
+	"\vnot_after_s\x18\x05 \x01(\x04R\tnotAfterS\"\xd8\x06\n" +
 	"\rReplicaStatus\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12\x19\n" +
@@ -11672,8 +11801,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tmember_id\x18\x17 \x01(\x04R\bmemberId\x12\x1b\n" +
 	"\tleader_id\x18\x18 \x01(\x04R\bleaderId\x12\x1d\n" +
 	"\n" +
-	"disk_bytes\x18\x19 \x01(\x04R\tdiskBytesB\x0f\n" +
-	"\r_auth_enabled\"\xdc\x01\n" +
+	"disk_bytes\x18\x19 \x01(\x04R\tdiskBytes\x12:\n" +
+	"\ahistory\x18\x1a \x01(\v2 .concur.admin.v1.RetainedHistoryR\ahistoryB\x0f\n" +
+	"\r_auth_enabled\"\xd7\x01\n" +
+	"\x0fRetainedHistory\x12\x1f\n" +
+	"\vretained_ms\x18\x01 \x01(\x04R\n" +
+	"retainedMs\x12\x1b\n" +
+	"\tperiod_ms\x18\x02 \x01(\x04R\bperiodMs\x12!\n" +
+	"\fold_versions\x18\x03 \x01(\x04R\voldVersions\x12\x1b\n" +
+	"\told_bytes\x18\x04 \x01(\x04R\boldBytes\x12\x1f\n" +
+	"\vhas_yielded\x18\x05 \x01(\bR\n" +
+	"hasYielded\x12%\n" +
+	"\x0eoverrides_flag\x18\x06 \x01(\bR\roverridesFlag\"\xdc\x01\n" +
 	"\x0fNamespaceStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x1d\n" +
@@ -11962,7 +12101,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06weight\x18\x02 \x01(\x04R\x06weight\" \n" +
 	"\bNameList\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xcc\x03\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xff\x03\n" +
 	"\bSettings\x12$\n" +
 	"\vquota_bytes\x18\x01 \x01(\x04H\x00R\n" +
 	"quotaBytes\x88\x01\x01\x12\x19\n" +
@@ -11973,7 +12112,10 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0ezookeeper_port\x18\x06 \x01(\rH\x04R\rzookeeperPort\x88\x01\x01\x12-\n" +
 	"\x10move_interval_ms\x18\a \x01(\x04H\x05R\x0emoveIntervalMs\x88\x01\x01\x12)\n" +
 	"\x0elocal_reads_ms\x18\b \x01(\x04H\x06R\flocalReadsMs\x88\x01\x01\x12\x17\n" +
-	"\x04open\x18\t \x01(\bH\aR\x04open\x88\x01\x01B\x0e\n" +
+	"\x04open\x18\t \x01(\bH\aR\x04open\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"history_ms\x18\n" +
+	" \x01(\x04H\bR\thistoryMs\x88\x01\x01B\x0e\n" +
 	"\f_quota_bytesB\b\n" +
 	"\x06_shareB\b\n" +
 	"\x06_readsB\f\n" +
@@ -11982,7 +12124,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0f_zookeeper_portB\x13\n" +
 	"\x11_move_interval_msB\x11\n" +
 	"\x0f_local_reads_msB\a\n" +
-	"\x05_open\"D\n" +
+	"\x05_openB\r\n" +
+	"\v_history_ms\"D\n" +
 	"\x06Outage\x12 \n" +
 	"\fis_data_lost\x18\x01 \x01(\bR\n" +
 	"isDataLost\x12\x18\n" +
@@ -12463,7 +12606,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vunreachable\x18\x05 \x03(\tR\vunreachable\x12\x1b\n" +
 	"\tis_paused\x18\x06 \x01(\bR\bisPaused\"\x18\n" +
 	"\x16ResumeDirectoryRequest\"\x19\n" +
-	"\x17ResumeDirectoryResponse\"\xf1\x01\n" +
+	"\x17ResumeDirectoryResponse\"\x94\x02\n" +
 	"\rRestoreTarget\x12C\n" +
 	"\bcreation\x18\x01 \x01(\v2'.concur.admin.v1.CreateNamespaceRequestR\bcreation\x12\x1f\n" +
 	"\breplaces\x18\x02 \x01(\x04H\x00R\breplaces\x88\x01\x01\x12\x1d\n" +
@@ -12471,7 +12614,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1b\n" +
 	"\tkeep_open\x18\x04 \x01(\bR\bkeepOpen\x12\"\n" +
 	"\n" +
-	"keep_users\x18\x05 \x01(\bH\x01R\tkeepUsers\x88\x01\x01B\v\n" +
+	"keep_users\x18\x05 \x01(\bH\x01R\tkeepUsers\x88\x01\x01\x12!\n" +
+	"\fkeep_history\x18\x06 \x01(\bR\vkeepHistoryB\v\n" +
 	"\t_replacesB\r\n" +
 	"\v_keep_users\"\x9a\x01\n" +
 	"\x13PlanRestoreResponse\x12\x0e\n" +
@@ -12810,7 +12954,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 137)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -12842,135 +12986,136 @@ var file_concur_admin_proto_goTypes = []any{
 	(*LoadedCertificates)(nil),           // 27: concur.admin.v1.LoadedCertificates
 	(*Certificate)(nil),                  // 28: concur.admin.v1.Certificate
 	(*ReplicaStatus)(nil),                // 29: concur.admin.v1.ReplicaStatus
-	(*NamespaceStatus)(nil),              // 30: concur.admin.v1.NamespaceStatus
-	(*Problem)(nil),                      // 31: concur.admin.v1.Problem
-	(*GetClusterRequest)(nil),            // 32: concur.admin.v1.GetClusterRequest
-	(*BootstrapRequest)(nil),             // 33: concur.admin.v1.BootstrapRequest
-	(*Cluster)(nil),                      // 34: concur.admin.v1.Cluster
-	(*Succession)(nil),                   // 35: concur.admin.v1.Succession
-	(*Move)(nil),                         // 36: concur.admin.v1.Move
-	(*PendingErasure)(nil),               // 37: concur.admin.v1.PendingErasure
-	(*ErasureBacklog)(nil),               // 38: concur.admin.v1.ErasureBacklog
-	(*GetOperationRequest)(nil),          // 39: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 40: concur.admin.v1.Operation
-	(*Region)(nil),                       // 41: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 42: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 43: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 44: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 45: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 46: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 47: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 48: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 49: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 50: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 51: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 52: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 53: concur.admin.v1.Namespace
-	(*TieBreak)(nil),                     // 54: concur.admin.v1.TieBreak
-	(*MemberWeight)(nil),                 // 55: concur.admin.v1.MemberWeight
-	(*NameList)(nil),                     // 56: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 57: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 58: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 59: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 60: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 61: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 62: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 63: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 64: concur.admin.v1.UpdateNamespaceRequest
-	(*QuorumOrder)(nil),                  // 65: concur.admin.v1.QuorumOrder
-	(*RemoveNamespaceRequest)(nil),       // 66: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 67: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 68: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 69: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 70: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 71: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 72: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 73: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 74: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 75: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 76: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 77: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 78: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 79: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 80: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 81: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 82: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 83: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 84: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 85: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 86: concur.admin.v1.EraseResponse
-	(*EraseWithinRequest)(nil),           // 87: concur.admin.v1.EraseWithinRequest
-	(*EraseWithinResponse)(nil),          // 88: concur.admin.v1.EraseWithinResponse
-	(*GetReceiptRequest)(nil),            // 89: concur.admin.v1.GetReceiptRequest
-	(*ListOpenReceiptsRequest)(nil),      // 90: concur.admin.v1.ListOpenReceiptsRequest
-	(*ListOpenReceiptsResponse)(nil),     // 91: concur.admin.v1.ListOpenReceiptsResponse
-	(*ReceiptStatus)(nil),                // 92: concur.admin.v1.ReceiptStatus
-	(*RemainingCopy)(nil),                // 93: concur.admin.v1.RemainingCopy
-	(*ListAuditEntriesRequest)(nil),      // 94: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 95: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 96: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 97: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 98: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 99: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 100: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 101: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 102: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 103: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 104: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 105: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 106: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 107: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 108: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 109: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 110: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 111: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 112: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 113: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 114: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 115: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 116: concur.admin.v1.ListOperatorsResponse
-	(*AccessExemptions)(nil),             // 117: concur.admin.v1.AccessExemptions
-	(*AddOperatorRequest)(nil),           // 118: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 119: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 120: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 121: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 122: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 123: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 124: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 125: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 126: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 127: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 128: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 129: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 130: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 131: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 132: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 133: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 134: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 135: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 136: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 137: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 138: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 139: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 140: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 141: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 142: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 143: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 144: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 145: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 146: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 147: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 148: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 149: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 150: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 151: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 152: concur.admin.v1.KeyOperation
-	nil,                                  // 153: concur.admin.v1.NodeStatus.SettingsEntry
+	(*RetainedHistory)(nil),              // 30: concur.admin.v1.RetainedHistory
+	(*NamespaceStatus)(nil),              // 31: concur.admin.v1.NamespaceStatus
+	(*Problem)(nil),                      // 32: concur.admin.v1.Problem
+	(*GetClusterRequest)(nil),            // 33: concur.admin.v1.GetClusterRequest
+	(*BootstrapRequest)(nil),             // 34: concur.admin.v1.BootstrapRequest
+	(*Cluster)(nil),                      // 35: concur.admin.v1.Cluster
+	(*Succession)(nil),                   // 36: concur.admin.v1.Succession
+	(*Move)(nil),                         // 37: concur.admin.v1.Move
+	(*PendingErasure)(nil),               // 38: concur.admin.v1.PendingErasure
+	(*ErasureBacklog)(nil),               // 39: concur.admin.v1.ErasureBacklog
+	(*GetOperationRequest)(nil),          // 40: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 41: concur.admin.v1.Operation
+	(*Region)(nil),                       // 42: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 43: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 44: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 45: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 46: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 47: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 48: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 49: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 50: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 51: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 52: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 53: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 54: concur.admin.v1.Namespace
+	(*TieBreak)(nil),                     // 55: concur.admin.v1.TieBreak
+	(*MemberWeight)(nil),                 // 56: concur.admin.v1.MemberWeight
+	(*NameList)(nil),                     // 57: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 58: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 59: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 60: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 61: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 62: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 63: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 64: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 65: concur.admin.v1.UpdateNamespaceRequest
+	(*QuorumOrder)(nil),                  // 66: concur.admin.v1.QuorumOrder
+	(*RemoveNamespaceRequest)(nil),       // 67: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 68: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 69: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 70: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 71: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 72: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 73: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 74: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 75: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 76: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 77: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 78: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 79: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 80: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 81: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 82: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 83: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 84: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 85: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 86: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 87: concur.admin.v1.EraseResponse
+	(*EraseWithinRequest)(nil),           // 88: concur.admin.v1.EraseWithinRequest
+	(*EraseWithinResponse)(nil),          // 89: concur.admin.v1.EraseWithinResponse
+	(*GetReceiptRequest)(nil),            // 90: concur.admin.v1.GetReceiptRequest
+	(*ListOpenReceiptsRequest)(nil),      // 91: concur.admin.v1.ListOpenReceiptsRequest
+	(*ListOpenReceiptsResponse)(nil),     // 92: concur.admin.v1.ListOpenReceiptsResponse
+	(*ReceiptStatus)(nil),                // 93: concur.admin.v1.ReceiptStatus
+	(*RemainingCopy)(nil),                // 94: concur.admin.v1.RemainingCopy
+	(*ListAuditEntriesRequest)(nil),      // 95: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 96: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 97: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 98: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 99: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 100: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 101: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 102: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 103: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 104: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 105: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 106: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 107: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 108: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 109: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 110: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 111: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 112: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 113: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 114: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 115: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 116: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 117: concur.admin.v1.ListOperatorsResponse
+	(*AccessExemptions)(nil),             // 118: concur.admin.v1.AccessExemptions
+	(*AddOperatorRequest)(nil),           // 119: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 120: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 121: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 122: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 123: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 124: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 125: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 126: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 127: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 128: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 129: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 130: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 131: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 132: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 133: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 134: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 135: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 136: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 137: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 138: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 139: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 140: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 141: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 142: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 143: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 144: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 145: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 146: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 147: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 148: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 149: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 150: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 151: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 152: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 153: concur.admin.v1.KeyOperation
+	nil,                                  // 154: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	21,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
 	26,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
-	30,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
+	31,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
 	24,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
 	0,   // 4: concur.admin.v1.Finding.severity:type_name -> concur.admin.v1.Severity
 	25,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
@@ -12978,242 +13123,243 @@ var file_concur_admin_proto_depIdxs = []int32{
 	29,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	24,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
 	29,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	153, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	154, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
 	27,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
 	28,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
 	28,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
 	24,  // 14: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
-	2,   // 15: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	31,  // 16: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
-	5,   // 17: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	41,  // 18: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	46,  // 19: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	53,  // 20: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	36,  // 21: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	37,  // 22: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	35,  // 23: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	138, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	57,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
-	38,  // 26: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
-	6,   // 27: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	41,  // 28: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	41,  // 29: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	34,  // 30: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 31: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	46,  // 32: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	46,  // 33: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	40,  // 34: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 35: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	8,   // 36: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	9,   // 37: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	10,  // 38: concur.admin.v1.Namespace.newer_survive:type_name -> concur.admin.v1.Namespace.NewerSurvival
-	56,  // 39: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	57,  // 40: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	57,  // 41: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	58,  // 42: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	56,  // 43: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	75,  // 44: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
-	55,  // 45: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
-	75,  // 46: concur.admin.v1.Namespace.ordered_quorums:type_name -> concur.admin.v1.Quorums
-	54,  // 47: concur.admin.v1.Namespace.tie_break:type_name -> concur.admin.v1.TieBreak
-	56,  // 48: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	53,  // 49: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	53,  // 50: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 51: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	56,  // 52: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	57,  // 53: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 54: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	56,  // 55: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	57,  // 56: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	56,  // 57: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	65,  // 58: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
-	75,  // 59: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
-	35,  // 60: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	40,  // 61: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 62: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	53,  // 63: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	40,  // 64: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 65: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	74,  // 66: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	75,  // 67: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	11,  // 68: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	12,  // 69: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	75,  // 70: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	73,  // 71: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	40,  // 72: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	40,  // 73: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 74: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	40,  // 75: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
-	92,  // 76: concur.admin.v1.ListOpenReceiptsResponse.receipts:type_name -> concur.admin.v1.ReceiptStatus
-	93,  // 77: concur.admin.v1.ReceiptStatus.remaining:type_name -> concur.admin.v1.RemainingCopy
-	96,  // 78: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	34,  // 79: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	13,  // 80: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	56,  // 81: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	56,  // 82: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	14,  // 83: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	15,  // 84: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	16,  // 85: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 86: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 87: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	63,  // 88: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	108, // 89: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 90: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	113, // 91: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	103, // 92: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	117, // 93: concur.admin.v1.ListOperatorsResponse.exemptions:type_name -> concur.admin.v1.AccessExemptions
-	3,   // 94: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 95: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	128, // 96: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	129, // 97: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	130, // 98: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	137, // 99: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	20,  // 100: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	139, // 101: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	138, // 102: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	40,  // 103: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 104: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 105: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	57,  // 106: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	64,  // 107: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	148, // 108: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	148, // 109: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	151, // 110: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	152, // 111: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	17,  // 112: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	101, // 113: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	19,  // 114: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	135, // 115: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	22,  // 116: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	32,  // 117: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	33,  // 118: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	39,  // 119: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	42,  // 120: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	44,  // 121: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	47,  // 122: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	49,  // 123: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	50,  // 124: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	50,  // 125: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	51,  // 126: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	50,  // 127: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	59,  // 128: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	61,  // 129: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	63,  // 130: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	64,  // 131: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	66,  // 132: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	67,  // 133: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	68,  // 134: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	70,  // 135: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	71,  // 136: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	141, // 137: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	142, // 138: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	143, // 139: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	144, // 140: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	145, // 141: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	76,  // 142: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	78,  // 143: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	77,  // 144: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	77,  // 145: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	77,  // 146: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	79,  // 147: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	80,  // 148: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	77,  // 149: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	81,  // 150: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	82,  // 151: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	84,  // 152: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	87,  // 153: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
-	85,  // 154: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	94,  // 155: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	89,  // 156: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
-	90,  // 157: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
-	99,  // 158: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	97,  // 159: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	108, // 160: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	110, // 161: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	111, // 162: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	115, // 163: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	114, // 164: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	104, // 165: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	106, // 166: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	115, // 167: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	118, // 168: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	120, // 169: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	122, // 170: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	124, // 171: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	133, // 172: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	126, // 173: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	131, // 174: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	146, // 175: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	149, // 176: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	102, // 177: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	20,  // 178: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	136, // 179: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	23,  // 180: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	34,  // 181: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	34,  // 182: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	40,  // 183: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	43,  // 184: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	45,  // 185: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	48,  // 186: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	52,  // 187: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 188: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 189: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 190: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 191: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	60,  // 192: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	62,  // 193: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	72,  // 194: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 195: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 196: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 197: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 198: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	72,  // 199: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 200: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	140, // 201: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	140, // 202: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	140, // 203: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	140, // 204: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	140, // 205: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	73,  // 206: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	83,  // 207: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 208: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 209: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 210: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 211: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 212: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 213: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 214: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 215: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	86,  // 216: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	88,  // 217: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
-	86,  // 218: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	95,  // 219: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	92,  // 220: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
-	91,  // 221: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
-	100, // 222: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	98,  // 223: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	109, // 224: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	112, // 225: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	112, // 226: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	114, // 227: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	114, // 228: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	105, // 229: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	107, // 230: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	116, // 231: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	119, // 232: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	121, // 233: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	123, // 234: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	125, // 235: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	134, // 236: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	127, // 237: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	132, // 238: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	147, // 239: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	150, // 240: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	177, // [177:241] is the sub-list for method output_type
-	113, // [113:177] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	30,  // 15: concur.admin.v1.ReplicaStatus.history:type_name -> concur.admin.v1.RetainedHistory
+	2,   // 16: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
+	32,  // 17: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	5,   // 18: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
+	42,  // 19: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	47,  // 20: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	54,  // 21: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	37,  // 22: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	38,  // 23: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	36,  // 24: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	139, // 25: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	58,  // 26: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
+	39,  // 27: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
+	6,   // 28: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	42,  // 29: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	42,  // 30: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	35,  // 31: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 32: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	47,  // 33: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	47,  // 34: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	41,  // 35: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	35,  // 36: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 37: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	9,   // 38: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	10,  // 39: concur.admin.v1.Namespace.newer_survive:type_name -> concur.admin.v1.Namespace.NewerSurvival
+	57,  // 40: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	58,  // 41: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	58,  // 42: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	59,  // 43: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	57,  // 44: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	76,  // 45: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	56,  // 46: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
+	76,  // 47: concur.admin.v1.Namespace.ordered_quorums:type_name -> concur.admin.v1.Quorums
+	55,  // 48: concur.admin.v1.Namespace.tie_break:type_name -> concur.admin.v1.TieBreak
+	57,  // 49: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	54,  // 50: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	54,  // 51: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 52: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	57,  // 53: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	58,  // 54: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 55: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	57,  // 56: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	58,  // 57: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	57,  // 58: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	66,  // 59: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
+	76,  // 60: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
+	36,  // 61: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	41,  // 62: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	35,  // 63: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	54,  // 64: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	41,  // 65: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	35,  // 66: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	75,  // 67: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	76,  // 68: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	11,  // 69: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	12,  // 70: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	76,  // 71: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	74,  // 72: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	41,  // 73: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	41,  // 74: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	35,  // 75: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	41,  // 76: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
+	93,  // 77: concur.admin.v1.ListOpenReceiptsResponse.receipts:type_name -> concur.admin.v1.ReceiptStatus
+	94,  // 78: concur.admin.v1.ReceiptStatus.remaining:type_name -> concur.admin.v1.RemainingCopy
+	97,  // 79: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	35,  // 80: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	13,  // 81: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	57,  // 82: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	57,  // 83: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	14,  // 84: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	15,  // 85: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	16,  // 86: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 87: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 88: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	64,  // 89: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	109, // 90: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 91: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	114, // 92: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	104, // 93: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	118, // 94: concur.admin.v1.ListOperatorsResponse.exemptions:type_name -> concur.admin.v1.AccessExemptions
+	3,   // 95: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 96: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	129, // 97: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	130, // 98: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	131, // 99: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	138, // 100: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	20,  // 101: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	140, // 102: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	139, // 103: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	41,  // 104: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	35,  // 105: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 106: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	58,  // 107: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	65,  // 108: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	149, // 109: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	149, // 110: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	152, // 111: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	153, // 112: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	17,  // 113: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	102, // 114: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	19,  // 115: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	136, // 116: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	22,  // 117: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	33,  // 118: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	34,  // 119: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	40,  // 120: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	43,  // 121: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	45,  // 122: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	48,  // 123: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	50,  // 124: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	51,  // 125: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	51,  // 126: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	52,  // 127: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	51,  // 128: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	60,  // 129: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	62,  // 130: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	64,  // 131: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	65,  // 132: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	67,  // 133: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	68,  // 134: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	69,  // 135: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	71,  // 136: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	72,  // 137: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	142, // 138: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	143, // 139: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	144, // 140: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	145, // 141: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	146, // 142: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	77,  // 143: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	79,  // 144: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	78,  // 145: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	78,  // 146: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	78,  // 147: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	80,  // 148: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	81,  // 149: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	78,  // 150: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	82,  // 151: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	83,  // 152: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	85,  // 153: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	88,  // 154: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	86,  // 155: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	95,  // 156: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	90,  // 157: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
+	91,  // 158: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
+	100, // 159: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	98,  // 160: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	109, // 161: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	111, // 162: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	112, // 163: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	116, // 164: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	115, // 165: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	105, // 166: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	107, // 167: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	116, // 168: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	119, // 169: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	121, // 170: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	123, // 171: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	125, // 172: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	134, // 173: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	127, // 174: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	132, // 175: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	147, // 176: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	150, // 177: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	103, // 178: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	20,  // 179: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	137, // 180: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	23,  // 181: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	35,  // 182: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	35,  // 183: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	41,  // 184: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	44,  // 185: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	46,  // 186: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	49,  // 187: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	53,  // 188: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	53,  // 189: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	53,  // 190: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	53,  // 191: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	53,  // 192: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	61,  // 193: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	63,  // 194: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	73,  // 195: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	73,  // 196: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	73,  // 197: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	73,  // 198: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 199: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	73,  // 200: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	73,  // 201: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	141, // 202: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	141, // 203: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	141, // 204: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	141, // 205: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	141, // 206: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	74,  // 207: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	84,  // 208: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 209: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 210: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 211: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 212: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 213: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 214: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 215: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 216: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	87,  // 217: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	89,  // 218: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	87,  // 219: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	96,  // 220: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	93,  // 221: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
+	92,  // 222: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
+	101, // 223: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	99,  // 224: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	110, // 225: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	113, // 226: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	113, // 227: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	115, // 228: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	115, // 229: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	106, // 230: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	108, // 231: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	117, // 232: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	120, // 233: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	122, // 234: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	124, // 235: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	126, // 236: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	135, // 237: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	128, // 238: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	133, // 239: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	148, // 240: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	151, // 241: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	178, // [178:242] is the sub-list for method output_type
+	114, // [114:178] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -13223,20 +13369,19 @@ func file_concur_admin_proto_init() {
 	}
 	file_concur_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[11].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[16].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[18].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[23].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[26].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[35].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[39].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[17].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[19].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[24].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[27].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[29].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[36].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[40].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[46].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[47].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[49].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[50].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[53].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[57].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[51].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[54].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[58].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[59].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[60].OneofWrappers = []any{}
@@ -13246,24 +13391,25 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[64].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[65].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[69].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[78].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[67].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[70].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[79].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[81].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[90].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[80].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[82].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[91].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[106].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[121].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[124].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[92].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[107].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[122].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[125].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[126].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[127].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   136,
+			NumMessages:   137,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

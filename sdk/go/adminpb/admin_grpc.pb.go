@@ -172,7 +172,7 @@ type AdminClient interface {
 	TransferLeadership(ctx context.Context, in *MemberRequest, opts ...grpc.CallOption) (*ConfigurationResponse, error)
 	SwitchStrategy(ctx context.Context, in *SwitchStrategyRequest, opts ...grpc.CallOption) (*ConfigurationResponse, error)
 	SetQuorums(ctx context.Context, in *SetQuorumsRequest, opts ...grpc.CallOption) (*ConfigurationResponse, error)
-	// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
+	// Deletes keys with all their versions, and orders every holder to scrub its files. The namespace's own `root` may call it.
 	Erase(ctx context.Context, in *EraseRequest, opts ...grpc.CallOption) (*EraseResponse, error)
 	// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
 	// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
@@ -975,7 +975,7 @@ type AdminServer interface {
 	TransferLeadership(context.Context, *MemberRequest) (*ConfigurationResponse, error)
 	SwitchStrategy(context.Context, *SwitchStrategyRequest) (*ConfigurationResponse, error)
 	SetQuorums(context.Context, *SetQuorumsRequest) (*ConfigurationResponse, error)
-	// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
+	// Deletes keys with all their versions, and orders every holder to scrub its files. The namespace's own `root` may call it.
 	Erase(context.Context, *EraseRequest) (*EraseResponse, error)
 	// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
 	// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.

@@ -174,6 +174,9 @@ pub(crate) struct SpecArgs {
     /// Maximum size of the store, in bytes or with a unit [default: each node's quota]
     #[arg(long, env = "CONCUR_QUOTA", value_parser = parse_size, value_name = "SIZE")]
     quota: Option<u64>,
+    /// How long the store keeps old versions, such as 7d; 0 leaves that to the nodes' flags [default: that of the namespace `default`]
+    #[arg(long, value_parser = parse_history_ms, value_name = "DURATION")]
+    history: Option<u64>,
     /// Weight of the namespace on an overloaded node, from 1 to 100 [default: 1]
     #[arg(long, env = "CONCUR_SHARE", value_parser = parse_share, allow_negative_numbers = true, value_name = "WEIGHT")]
     share: Option<u32>,
@@ -266,6 +269,7 @@ impl SpecArgs {
         (settings.etcd_port, settings.move_interval_ms) = (self.etcd_port, self.move_interval);
         settings.zookeeper_port = self.zookeeper_port;
         settings.open = self.open;
+        settings.history_ms = self.history;
         update
     }
 }
@@ -515,6 +519,7 @@ fn reject_inherited_changes(
         ("txn_scope", scope.as_ref() != Some(&current.txn_scope)),
         ("move_interval", new.move_interval_ms != old.move_interval_ms),
         ("open", new.open != old.open),
+        ("history", new.history_ms != old.history_ms),
     ];
     match changes.iter().find(|(field, is_changed)| *is_changed && sources.is_from_environment(field)) {
         Some((field, _)) if changes.iter().any(|(field, _)| sources.is_from_command_line(field)) => {
@@ -785,7 +790,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         RegionRule::Jurisdiction(jurisdiction) => (None, Some(jurisdiction)),
         _ => (None, None),
     };
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, open, .. } =
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, open, history_ms, .. } =
         namespace.spec.settings.or(&namespace.configured_settings);
     let default_interval_ms = u64::try_from(namespace.spec.settings.move_interval().as_millis()).ok().filter(|interval| *interval > 0);
     json!({
@@ -818,6 +823,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "withdrawal": namespace.withdrawal,
         "lead": lead,
         "quota_bytes": quota_bytes,
+        "history_ms": history_ms.filter(|period_ms| *period_ms != 0),
         "share": share,
         "reads": reads,
         "txn_scope": namespace.txn_scope,
@@ -835,6 +841,16 @@ fn parse_size(text: &str) -> Result<u64, String> {
 
 fn parse_share(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| "expected a whole number from 1 to 100".into())
+}
+
+/// A number without a unit is refused, and so is `1M`, because a minute in place of a month would discard the history.
+fn parse_history_ms(text: &str) -> Result<u64, String> {
+    if text == "0" {
+        return Ok(0);
+    }
+    let period = concur_base::parse_duration(text).filter(|_| !text.trim().ends_with('M'));
+    let period_ms = period.and_then(|period| u64::try_from(period.as_nanos().div_ceil(1_000_000)).ok());
+    period_ms.ok_or_else(|| "expected 0, or a duration with a unit: 15min, 26h, 7d".into())
 }
 
 fn parse_interval_ms(text: &str) -> Result<u64, String> {

@@ -195,6 +195,9 @@ pub struct NodeStatus {
     /// The certificates of its next handshakes. Empty if it uses no TLS, or its release does not report them.
     #[prost(message, repeated, tag = "11")]
     pub certificates: ::prost::alloc::vec::Vec<LoadedCertificates>,
+    /// Its clock when it made this report, in milliseconds since 1970; 0 if its release does not report it.
+    #[prost(uint64, tag = "12")]
+    pub time_ms: u64,
 }
 /// The certificates that one of a node's listeners, or its dialer, has loaded.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -298,6 +301,30 @@ pub struct ReplicaStatus {
     /// The size of the node's state file.
     #[prost(uint64, tag = "25")]
     pub disk_bytes: u64,
+    /// Absent unless the namespace is a store that records the times of its revisions.
+    #[prost(message, optional, tag = "26")]
+    pub history: ::core::option::Option<RetainedHistory>,
+}
+/// How much history a store has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetainedHistory {
+    /// How far back it can be read by time.
+    #[prost(uint64, tag = "1")]
+    pub retained_ms: u64,
+    /// Its setting `history`; 0 if it has none.
+    #[prost(uint64, tag = "2")]
+    pub period_ms: u64,
+    /// The number of versions that only the history has, and their part of the quota.
+    #[prost(uint64, tag = "3")]
+    pub old_versions: u64,
+    #[prost(uint64, tag = "4")]
+    pub old_bytes: u64,
+    /// Whether it has less than that period because space was short.
+    #[prost(bool, tag = "5")]
+    pub has_yielded: bool,
+    /// Whether the setting overrides this node's flag `--auto-compaction-retention`.
+    #[prost(bool, tag = "6")]
+    pub overrides_flag: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamespaceStatus {
@@ -1111,6 +1138,10 @@ pub struct Settings {
     /// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. `true` needs the consent `open:NAME`.
     #[prost(bool, optional, tag = "9")]
     pub open: ::core::option::Option<bool>,
+    /// How long a store with a total order keeps old versions, from one second to 100 years; 0 leaves that to the nodes' flags. A new store
+    /// without a value copies that of `default`. Shortening or removing it needs the consent `clients:NAME`.
+    #[prost(uint64, optional, tag = "10")]
+    pub history_ms: ::core::option::Option<u64>,
 }
 /// Why a namespace cannot serve clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2426,6 +2457,10 @@ pub struct RestoreTarget {
     /// keeps them if a copy of it is reachable, and the snapshot was saved from it while a present node was a member.
     #[prost(bool, optional, tag = "5")]
     pub keep_users: ::core::option::Option<bool>,
+    /// Whether a store keeps its revisions and its history. It does so only from feature level 9, and under a name that the audit log does
+    /// not have. Set it only if that log has had no gap since the snapshot was saved: a client must never see a revision twice.
+    #[prost(bool, tag = "6")]
+    pub keep_history: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlanRestoreResponse {
@@ -3760,7 +3795,7 @@ pub mod admin_client {
             let response = call(&mut self.inner, path, request, codec).await?;
             Ok(response.map(BoxedMessage::downcast))
         }
-        /// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
+        /// Deletes keys with all their versions, and orders every holder to scrub its files. The namespace's own `root` may call it.
         pub async fn erase(
             &mut self,
             request: impl tonic::IntoRequest<super::EraseRequest>,
@@ -4499,7 +4534,7 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
+        /// Deletes keys with all their versions, and orders every holder to scrub its files. The namespace's own `root` may call it.
         async fn erase(
             &self,
             request: tonic::Request<super::EraseRequest>,

@@ -134,6 +134,7 @@ impl Translator<'_> {
             // It has no such settings, so the planner refuses those that the file states.
             group.settings.quota_bytes = namespace.quota_bytes;
             group.settings.etcd_port = namespace.etcd_port;
+            group.settings.history_ms = namespace.history.map(milliseconds);
         } else if namespace.machine.is_empty() {
             group.settings.quota_bytes = Some(namespace.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
             group.settings.etcd_port = Some(namespace.etcd_port.unwrap_or(0));
@@ -167,6 +168,9 @@ impl Translator<'_> {
             Quorums::ByRegion => QuorumChoice::ByRegion,
         });
         group.settings = settings(spec.share, self.respell(spec.lead.as_ref().unwrap_or(&self.system.lead)), reads);
+        if spec.kind.is_empty() && !self.runs_default_machine(spec) {
+            group.settings.history_ms = Some(spec.history.map_or(0, milliseconds));
+        }
         group
     }
 
@@ -177,7 +181,7 @@ impl Translator<'_> {
         listed.is_some_and(|namespace| namespace.kind == CUSTOM_KIND)
     }
 
-    fn named_group(&self, spec: &GroupSpec, txn_scope: &str, group: DesiredGroup) -> DesiredNamespace {
+    fn named_group(&self, spec: &GroupSpec, txn_scope: &str, mut group: DesiredGroup) -> DesiredNamespace {
         let existing = self.view.and_then(|view| view.namespace(&spec.name));
         let kind = match existing {
             Some(existing) if spec.kind.is_empty() && is_default_kind(&existing.kind) => &existing.kind,
@@ -187,6 +191,9 @@ impl Translator<'_> {
         // A strategy with a single lane founds a totally ordered namespace even if the file asks for per-key order.
         let can_order_per_key = spec.strategy.0.traits.order != Ordering::Total || existing.is_some_and(|existing| existing.is_per_key);
         let is_per_key = spec.order == Order::PerKey && can_order_per_key;
+        if is_per_key && spec.name != DEFAULT_NAMESPACE {
+            group.settings.history_ms = None;
+        }
 
         // Only the file of a node list has a key for the scope.
         let txn_scope = if self.system.node_list {
@@ -252,6 +259,7 @@ impl Translator<'_> {
         group.settings.quota_bytes = Some(route.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
         group.settings.move_interval_ms = Some(milliseconds(route.move_interval.unwrap_or_default()));
         group.settings.open = route.open;
+        group.settings.history_ms = Some(route.history.or(self.system.history).map_or(0, milliseconds));
         DesiredRoute { prefix: route.prefix.clone().into(), shard_count: route.shards, group }
     }
 

@@ -167,6 +167,7 @@ impl<'a> Exporter<'a> {
         self.system.lead = group.settings.lead.clone().unwrap_or_default();
         self.system.share = group.settings.share.unwrap_or(1);
         self.system.reads = read_level(&group.settings);
+        self.system.history = group.settings.history_period_ms().map(Duration::from_millis);
 
         if let Some(Voters::Preferred(voters)) = &group.voters {
             self.system.voters.clone_from(voters);
@@ -226,6 +227,7 @@ impl<'a> Exporter<'a> {
         namespace.zookeeper_port = settings.zookeeper_port();
         namespace.local_reads = settings.local_reads();
         namespace.open = settings.open.filter(|is_open| *is_open);
+        namespace.history = self.own_history(settings).filter(|_| desired.kind.is_empty() && !desired.is_per_key);
         namespace.txn_scope = self.txn_scope(desired);
 
         let move_interval = own_move_interval(settings);
@@ -329,6 +331,7 @@ impl<'a> Exporter<'a> {
         route.quota_bytes = self.own_quota(settings);
         route.move_interval = own_move_interval(settings);
         route.open = settings.open.filter(|is_open| *is_open);
+        route.history = self.own_history(settings);
         Ok(route)
     }
 
@@ -337,7 +340,8 @@ impl<'a> Exporter<'a> {
         let settings = |shard: &NamespaceView| {
             let settings = &shard.spec.settings;
             let lead = settings.lead.clone().unwrap_or_default();
-            (lead, read_level(settings), settings.share.unwrap_or(1), self.own_quota(settings), own_move_interval(settings))
+            let limits = (self.own_quota(settings), self.own_history(settings));
+            (lead, read_level(settings), settings.share.unwrap_or(1), limits, own_move_interval(settings))
         };
         a.strategy == b.strategy && a.spec.placement == b.spec.placement && a.spec.regions == b.spec.regions && settings(a) == settings(b)
     }
@@ -350,6 +354,12 @@ impl<'a> Exporter<'a> {
 
     fn own_quota(&self, settings: &NamespaceSettings) -> Option<u64> {
         settings.quota_bytes.filter(|quota| *quota != self.system.limits.quota_bytes)
+    }
+
+    /// The history, unless it is the system's. Zero stands for none.
+    fn own_history(&self, settings: &NamespaceSettings) -> Option<Duration> {
+        let period = Duration::from_millis(settings.history_ms.unwrap_or(0));
+        (period != self.system.history.unwrap_or_default()).then_some(period)
     }
 
     fn txn_scope(&mut self, namespace: &DesiredNamespace) -> String {

@@ -2,6 +2,7 @@
 
 mod export;
 mod geography;
+mod history;
 mod local_reads;
 mod retirement;
 mod text;

@@ -52,6 +52,7 @@ const SYSTEM: &[Key<System>] = &[
     key!("node_list", Boolean, System.node_list, "Whether the members are a list of nodes, as with --nodes").for_node_list(),
     key!("voters", Names, System.voters, "The preferred voters of the primary namespace, as node or region names").for_node_list(),
     key!("reads", ReadLevel, System.reads, "The default namespace's default read level"),
+    key!("history", Duration, System.history, "How long every store keeps old versions, unless it has its own setting"),
     key!("txn_scope", Text, System.txn_scope, "The default namespace's transaction scope").for_node_list(),
 ];
 
@@ -167,6 +168,7 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("local_reads", Duration, Namespace.local_reads, "The lease with which every member serves strong reads from its own copy"),
     key!("share", Count, Namespace.share, "The namespace's weight under overload"),
     key!("quota_bytes", Size, Namespace.quota_bytes, "The maximum size of the namespace's store"),
+    key!("history", Duration, Namespace.history, "How long the store keeps the old versions of its keys"),
     key!("etcd_port", Count, Namespace.etcd_port, "A port that serves only this namespace to etcd's clients"),
     key!("zookeeper_port", Count, Namespace.zookeeper_port, "A port that serves this tree to ZooKeeper's clients"),
     key!("open", Boolean, Namespace.open, "Whether the namespace needs no login in a protected cluster"),
@@ -194,6 +196,7 @@ pub(crate) const ROUTE: &[Key<Route>] = &[
     key!("reads", ReadLevel, Route.reads, "The default read level"),
     key!("share", Count, Route.share, "Each shard's weight under overload"),
     key!("quota_bytes", Size, Route.quota_bytes, "The maximum size of each shard"),
+    key!("history", Duration, Route.history, "How long each shard keeps the old versions of its keys"),
     key!("move_interval", Duration, Route.move_interval, "The pause between two changes of a shard's members"),
     key!("open", Boolean, Route.open, "Whether the shards need no login in a protected cluster"),
 ];

@@ -210,9 +210,15 @@ pub(crate) fn format_value(value: &Value) -> String {
     }
 }
 
+/// From this length on, a duration is written in minutes, hours or days.
+const LONG_DURATION: Duration = Duration::from_mins(15);
+
 /// Formats a duration in a readable unit, or in nanoseconds if that unit would lose precision.
 fn format_duration(duration: &Duration) -> String {
-    let formatted = duration_to_string(*duration);
+    let formatted = match u64::try_from(duration.as_millis()) {
+        Ok(period_ms) if *duration >= LONG_DURATION => concur_directory::format_period(period_ms),
+        _ => duration_to_string(*duration),
+    };
     format_string(&if parse_duration(&formatted) == Some(*duration) { formatted } else { format!("{} ns", duration.as_nanos()) })
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct GroupSpec {
     reads: Level,
     pub(crate) local_reads: Option<Duration>,
     open: Option<bool>,
+    /// That of the default namespace is also the cluster's default, so it stays under any order.
+    pub(crate) history: Option<Duration>,
     quota_bytes: Option<u64>,
     etcd_port: Option<u16>,
     zookeeper_port: Option<u16>,
@@ -46,6 +48,7 @@ impl GroupSpec {
         settings.reads = (self.reads != Level::Strong).then(|| self.reads.to_string());
         settings.local_reads_ms = self.local_reads.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
         settings.open = self.open;
+        settings.history_ms = self.history.map(|period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
         settings
     }
 
@@ -56,6 +59,11 @@ impl GroupSpec {
             // A strategy with a single lane is totally ordered even if per-key order is requested.
             Order::PerKey => self.strategy.0.traits.order,
         }
+    }
+
+    /// Whether it is a store with a total order.
+    pub(crate) fn can_keep_history(&self) -> bool {
+        self.kind.is_empty() && self.ordering() == Ordering::Total
     }
 
     /// The quorum system. `members` are the system's numbered members.
@@ -107,6 +115,7 @@ impl System {
             reads: self.reads.unwrap_or(Level::Strong),
             local_reads: None,
             open: None,
+            history: self.history,
             quota_bytes: None,
             etcd_port: None,
             zookeeper_port: None,
@@ -130,7 +139,7 @@ impl System {
         };
         let strategy = namespace.decision_making.unwrap_or(default.strategy);
         let inherits_quorums = !self.node_list && namespace.members.is_empty() && strategy == default.strategy;
-        GroupSpec {
+        let mut group = GroupSpec {
             name: namespace.name.clone(),
             kind: match namespace.kind {
                 NamespaceKind::Store => namespace.machine.clone(),
@@ -145,6 +154,7 @@ impl System {
             reads: namespace.reads,
             local_reads: namespace.local_reads,
             open: namespace.open,
+            history: namespace.history.or(self.history),
             quota_bytes: namespace.quota_bytes,
             etcd_port: namespace.etcd_port,
             zookeeper_port: namespace.zookeeper_port,
@@ -152,7 +162,11 @@ impl System {
             observers,
             has_tie_break: namespace.survive == Survival::EitherRegion,
             lead: self.own_lead(namespace),
+        };
+        if !group.can_keep_history() {
+            group.history = None;
         }
+        group
     }
 
     fn own_lead(&self, namespace: &Namespace) -> Option<Vec<String>> {

@@ -45,6 +45,8 @@ pub struct Route {
     pub move_interval: Option<Duration>,
     /// Whether the shards are [open](crate::Namespace::open).
     pub open: Option<bool>,
+    /// Each shard's [`history`](crate::Namespace::history); if `None`, [`System::history`](crate::System::history).
+    pub history: Option<Duration>,
 }
 
 impl Keyspace {
@@ -71,6 +73,7 @@ impl Route {
             quota_bytes: None,
             move_interval: None,
             open: None,
+            history: None,
         }
     }
 }

@@ -284,7 +284,7 @@ const EXPLANATIONS: &[Explanation] = &[
         "invalid namespace setting",
         "A namespace's `quota_bytes` must be positive. A store may have an `etcd_port`, and a tree a `zookeeper_port`. The port must differ \
          from those of other namespaces, and from the client and peer ports of its members. A tree is ordered totally, and cannot be the \
-         etcd API's namespace.",
+         etcd API's namespace. Only a store with a total order has a `history`, which is from one second to 100 years.",
     ),
     entry(
         "C055",

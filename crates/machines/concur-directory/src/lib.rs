@@ -107,6 +107,7 @@ pub use recovery::succession::{
 pub use request::admin::{AdminReply, AdminRequest, ConditionalRequest, KeyspaceChange, NamespaceUpdate};
 pub use request::environment::Environment;
 pub use request::goal::{Goal, Progress};
+pub use request::history::{HISTORY_MS_MAX, HISTORY_MS_MIN, format_period};
 pub use request::local_reads::local_reads_wait;
 pub use request::namespace_change::{NamespaceChange, replaced_error};
 pub use request::{DirectoryRequest, NewNamespace, NewNode, RequestInternals};

@@ -111,7 +111,18 @@ fn survival_from_proto(survival: i32) -> Result<Survival, DirectoryError> {
 }
 
 fn settings_to_proto(settings: NamespaceSettings) -> Option<pb::Settings> {
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } = settings;
+    let NamespaceSettings {
+        quota_bytes,
+        share,
+        lead,
+        reads,
+        etcd_port,
+        zookeeper_port,
+        move_interval_ms,
+        local_reads_ms,
+        open,
+        history_ms,
+    } = settings;
     let (etcd_port, zookeeper_port) = (etcd_port.map(u32::from), zookeeper_port.map(u32::from));
     Some(pb::Settings {
         quota_bytes,
@@ -123,11 +134,12 @@ fn settings_to_proto(settings: NamespaceSettings) -> Option<pb::Settings> {
         move_interval_ms,
         local_reads_ms,
         open,
+        history_ms,
     })
 }
 
 fn settings_from_proto(settings: Option<pb::Settings>) -> Result<NamespaceSettings, DirectoryError> {
-    let pb::Settings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } =
+    let pb::Settings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open, history_ms } =
         settings.unwrap_or_default();
     let port =
         |port: u32| u16::try_from(port).map_err(|_| DirectoryError::Invalid(format!("the port {port} is above {}", u16::MAX).into()));
@@ -142,6 +154,7 @@ fn settings_from_proto(settings: Option<pb::Settings>) -> Result<NamespaceSettin
         move_interval_ms,
         local_reads_ms,
         open,
+        history_ms,
     })
 }
 

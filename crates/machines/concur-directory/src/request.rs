@@ -8,6 +8,7 @@ pub(crate) mod conditional;
 pub(crate) mod consent;
 pub(crate) mod environment;
 pub(crate) mod goal;
+pub(crate) mod history;
 pub(crate) mod local_reads;
 pub(crate) mod namespace_change;
 pub(crate) mod waits;

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 /// Begins the encoding of settings that have `local_reads_ms`. All others begin with the tag of an `Option`, which is 0 or 1.
 const LOCAL_READS_TAG: u8 = 2;
-/// Precedes the setting `open`, which precedes all others.
+/// Precedes the setting `open`, which precedes those of earlier releases.
 const OPEN_TAG: u8 = 3;
+/// Precedes the setting `history_ms`, which precedes all others.
+const HISTORY_TAG: u8 = 4;
 
 /// The specification of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -124,6 +126,9 @@ pub struct NamespaceSettings {
     /// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. It needs feature level 9.
     #[cfg_attr(feature = "audit-file", serde(default, skip_serializing_if = "Option::is_none"))]
     pub open: Option<bool>,
+    /// How long its store keeps the old versions of its keys; 0 leaves that to the nodes' flags. It needs feature level 9.
+    #[cfg_attr(feature = "audit-file", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub history_ms: Option<u64>,
 }
 
 impl Survival {
@@ -188,6 +193,7 @@ impl NamespaceSettings {
             move_interval_ms: self.move_interval_ms.or(defaults.move_interval_ms),
             local_reads_ms: self.local_reads_ms.or(defaults.local_reads_ms),
             open: self.open.or(defaults.open),
+            history_ms: self.history_ms.or(defaults.history_ms),
         }
     }
 
@@ -209,6 +215,11 @@ impl NamespaceSettings {
     /// The lease of local reads, if they are on.
     pub fn local_reads(&self) -> Option<Duration> {
         self.local_reads_ms.filter(|lease_ms| *lease_ms != 0).map(Duration::from_millis)
+    }
+
+    /// The period of the setting `history`, if there is one.
+    pub fn history_period_ms(&self) -> Option<u64> {
+        self.history_ms.filter(|period_ms| *period_ms != 0)
     }
 
     /// The pause between two changes of the members. Two minutes is gRPC's longest backoff before it dials an endpoint again.
@@ -258,7 +269,11 @@ wire_enum!(QuorumChoice { 0 => Majority, 1 => Sizes { prepare, accept, fast }, 2
 
 impl Wire for NamespaceSettings {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } = self;
+        let Self { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open, history_ms } = self;
+        if let Some(period_ms) = history_ms {
+            out.push(HISTORY_TAG);
+            period_ms.put(out);
+        }
         if let Some(is_open) = open {
             out.push(OPEN_TAG);
             is_open.put(out);
@@ -277,7 +292,11 @@ impl Wire for NamespaceSettings {
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        let (open, tag) = match r.byte()? {
+        let (history_ms, tag) = match r.byte()? {
+            HISTORY_TAG => (Some(Wire::get(r)?), r.byte()?),
+            tag => (None, tag),
+        };
+        let (open, tag) = match tag {
             OPEN_TAG => (Some(Wire::get(r)?), r.byte()?),
             tag => (None, tag),
         };
@@ -288,6 +307,7 @@ impl Wire for NamespaceSettings {
             _ => return Err(Malformed { what: "NamespaceSettings" }),
         };
         Ok(Self {
+            history_ms,
             open,
             local_reads_ms,
             quota_bytes,

@@ -95,6 +95,13 @@ impl<'t> TomlReader<'t> {
     }
 
     fn parse_duration_value(&mut self, field: &str, value: &DeValue<'_>) -> Option<Value> {
+        let is_history = field.ends_with(".history");
+        if let Some(text) = value.as_str().filter(|text| is_history && text.trim().ends_with('M')) {
+            let why = "a minute in place of a month would discard the history";
+            let fix = "write minutes as \"15min\", and months in days, as \"30d\"";
+            self.findings.push(Finding::error("C003", field, format!("\"{text}\" may mean minutes or months"), why, fix));
+            return None;
+        }
         if let Some(duration) = value.as_str().and_then(parse_duration) {
             return Some(Value::Duration(duration));
         }
@@ -110,6 +117,7 @@ impl<'t> TomlReader<'t> {
             _ if field.ends_with(".local_reads") => {
                 format!("write a lease, such as {LOCAL_READS_EXAMPLE}, or remove the key to turn them off")
             }
+            _ if is_history => "write a period, such as \"26h\" or \"7d\"".into(),
             Ok(_) => format!("use \"{number} ms\" or \"{number} s\""),
             Err(_) => format!("use {}", Kind::Duration.expected_syntax()),
         };

@@ -66,8 +66,8 @@ impl System {
         Ok(ListedNode { name, system, options })
     }
 
-    /// The node's own settings, and the namespaces that it may bootstrap. Their leaders, read levels and shares are left out, because
-    /// they would act on each node as a fallback for the directory's.
+    /// The node's own settings, and the namespaces that it may bootstrap. Their leaders, read levels, shares and histories are left
+    /// out, because they would act on each node as a fallback for the directory's.
     fn bootstrap_system(&self, own_member: Member) -> Self {
         let bare_namespace = |namespace: &Namespace| Namespace {
             decision_making: namespace.decision_making,
@@ -90,6 +90,7 @@ impl System {
             quorums: Quorums::Majority,
             lead: Vec::new(),
             reads: None,
+            history: None,
             share: 1,
             txn_scope: String::new(),
             goals: Goals::default(),

@@ -1,7 +1,7 @@
 //! The risks of a change, and the consent that an operator gives for each by name.
 
 use super::spec::read_level;
-use crate::{DirectoryError, NamespaceSettings, local_reads_wait};
+use crate::{DirectoryError, NamespaceSettings, format_period, local_reads_wait};
 use concur_base::{Level, Remedy};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,8 +27,8 @@ pub enum Consent {
     },
     /// `tolerance:NAME`: a step may lower the number of node, zone or region failures that it survives.
     Tolerance(String),
-    /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads or slower writes, need a login, or be refused
-    /// writes by a quota.
+    /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads or slower writes, need a login, be refused
+    /// writes by a quota, or lose history.
     Clients(String),
     /// `open:NAME`: it may admit clients without a login, although the cluster is protected.
     Open(String),
@@ -188,6 +188,19 @@ pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &N
             "every write to {name} takes {} ms longer, and its strong reads trust the nodes' clocks to run within 10% of real time",
             added.as_millis()
         ));
+    }
+    match (present.history_period_ms(), changed.history_ms) {
+        (Some(old_ms), Some(0)) => {
+            reasons.push(format!("{name} no longer keeps {} of history, because the nodes' flags decide", format_period(old_ms)));
+        }
+        (Some(old_ms), Some(new_ms)) if new_ms < old_ms => {
+            reasons.push(format!(
+                "{name} keeps {} of history instead of {}, and discards the rest",
+                format_period(new_ms),
+                format_period(old_ms)
+            ));
+        }
+        _ => {}
     }
     if present.open == Some(true) && changed.open == Some(false) {
         reasons.push(format!("the clients of {name} need a login while the cluster is protected"));

@@ -99,6 +99,7 @@ impl DesiredGroup {
             move_interval_ms: Some(interval_of_port.as_millis() as u64),
             local_reads_ms: Some(0),
             open: None,
+            history_ms: Some(0),
         };
         changed_settings(&node_defaults.or(&built_in_defaults), &self.settings)
     }

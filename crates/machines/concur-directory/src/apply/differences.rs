@@ -1,7 +1,7 @@
 //! Compares two groups' choices, under the keys of a configuration file.
 
 use super::spec::{DesiredGroup, DesiredNamespace, Voters, kind_name};
-use crate::{NamespaceSettings, QuorumChoice, RegionRule};
+use crate::{NamespaceSettings, QuorumChoice, RegionRule, format_period};
 use std::time::Duration;
 
 /// The value of a key that is not set. No name can be spelt like this.
@@ -66,6 +66,7 @@ pub(super) fn changed_settings(present: &NamespaceSettings, desired: &NamespaceS
         move_interval_ms: changed(&present.move_interval_ms, &desired.move_interval_ms),
         local_reads_ms: changed(&present.local_reads_ms, &desired.local_reads_ms),
         open: changed(&present.open, &desired.open),
+        history_ms: changed(&present.history_ms, &desired.history_ms),
     }
 }
 
@@ -73,11 +74,13 @@ pub(super) fn changed_settings(present: &NamespaceSettings, desired: &NamespaceS
 pub(super) fn setting_values(settings: &NamespaceSettings) -> Values {
     let describe_port = |port: u16| if port == 0 { UNSET.to_owned() } else { port.to_string() };
     let describe_lease = |lease_ms: u64| if lease_ms == 0 { UNSET.to_owned() } else { describe_interval(lease_ms) };
+    let describe_period = |period_ms: u64| if period_ms == 0 { UNSET.to_owned() } else { format_period(period_ms) };
     let values = [
         ("lead", settings.lead.as_ref().map(describe_names)),
         ("reads", settings.reads.clone()),
         ("share", settings.share.map(|share| share.to_string())),
         ("quota_bytes", settings.quota_bytes.map(describe_size)),
+        ("history", settings.history_ms.map(describe_period)),
         ("etcd_port", settings.etcd_port.map(describe_port)),
         ("zookeeper_port", settings.zookeeper_port.map(describe_port)),
         ("move_interval", settings.move_interval_ms.map(describe_interval)),

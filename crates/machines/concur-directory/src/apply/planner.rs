@@ -13,6 +13,7 @@ use super::path::{Path, Rehearsal, VoterOrders, best_path, placement_action, pla
 use super::pending::{describe_disruption, describe_unrestored, describe_wait, has_unfinished_order, is_moving, is_stuck};
 use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters, is_live};
 use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject};
+use crate::request::history::DEFAULT_NAMESPACE;
 use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceView, Progress, RouteView, Survival};
 use concur_base::GroupId;
 use concur_peers::GEOGRAPHY_LEVEL;
@@ -216,7 +217,7 @@ impl Planner<'_> {
                 // A listing calls the default machine of a cluster without stores `custom`.
                 let has_stores = view.namespaces.iter().all(|namespace| !namespace.is_primary || namespace.kind != "custom");
                 change.differences.extend(immutable_values(desired, if has_stores { "store" } else { "custom" }));
-                let settings = goal.settings_beyond(&self.node_defaults(view.default_settings.lead.clone()));
+                let settings = self.creation_settings(&goal, view.default_settings.lead.clone());
                 self.plan_creation(&mut change, desired.creation(settings.clone()), &DesiredGroup { settings, ..goal })?;
             }
         }
@@ -245,7 +246,7 @@ impl Planner<'_> {
             match present.and_then(|keyspace| keyspace.route(&route.prefix)) {
                 Some(present_route) => self.plan_route(&mut change, present_route, route, &goal)?,
                 None => {
-                    let settings = goal.settings_beyond(&self.node_defaults(None));
+                    let settings = self.creation_settings(&goal, None);
                     change.differences.push(Difference { key: "shards", from: String::new(), to: route.shard_count.to_string() });
                     self.plan_creation(&mut change, route.creation(settings.clone()), &DesiredGroup { settings, ..goal })?;
                 }
@@ -514,8 +515,21 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn node_defaults(&self, lead: Option<Vec<String>>) -> NamespaceSettings {
-        NamespaceSettings { lead, quota_bytes: Some(self.spec.default_quota_bytes), ..NamespaceSettings::default() }
+    /// The settings that a new namespace or route must record. `lead` is the nodes' own preference.
+    fn creation_settings(&self, goal: &DesiredGroup, lead: Option<Vec<String>>) -> NamespaceSettings {
+        let node_defaults = NamespaceSettings { lead, quota_bytes: Some(self.spec.default_quota_bytes), ..NamespaceSettings::default() };
+        let mut settings = goal.settings_beyond(&node_defaults);
+
+        // A store without a value would copy the default `history`, from before or after this plan has changed that.
+        let present =
+            self.observation.view.namespace(DEFAULT_NAMESPACE).map(|default| default.spec.settings.or(&default.configured_settings));
+        let desired =
+            self.spec.namespaces.iter().find(|namespace| namespace.name == DEFAULT_NAMESPACE).map(|default| &default.group.settings);
+        let has_default = present.is_some_and(|it| it.history_ms.is_some()) || desired.is_some_and(|it| it.history_period_ms().is_some());
+        if has_default {
+            settings.history_ms = goal.settings.history_ms;
+        }
+        settings
     }
 
     /// The directory accepts a preferred leader only once that node has joined.

@@ -233,6 +233,10 @@ fn effective_settings(view: &ClusterView, namespace: &NamespaceView, default_quo
     }
     settings.lead.get_or_insert_default();
 
+    // A node's file gives its default `history` to an application's default machine too.
+    let is_store = kind_name(&namespace.kind).is_empty();
+    settings.history_ms = is_store.then(|| settings.history_ms.unwrap_or(0));
+
     let is_custom_machine = !matches!(kind_name(&namespace.kind), "" | "tree");
     if !is_custom_machine {
         settings.quota_bytes.get_or_insert(default_quota_bytes);

@@ -111,6 +111,7 @@ causes! {
     RestartAtRisk = "restart_at_risk", Warning;
     AccessExpiring = "access_expiring", Warning;
     QuotaLow = "quota_low", Warning;
+    ClockSkew = "clock_skew", Warning;
     Overloaded = "overloaded", Warning;
     SlowMember = "slow_member", Warning;
     LocalReadsSlow = "local_reads_slow", Warning;

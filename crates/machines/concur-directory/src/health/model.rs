@@ -3,6 +3,7 @@
 //! A node runs it on its peers' reports for `Admin.Status`, and on its own report for its metrics. A client repeats it if it reaches nodes
 //! that the first one did not. A silent node proves nothing, so no rule assumes that it is destroyed.
 
+mod clocks;
 mod erasures;
 mod keyspaces;
 mod legacy;
@@ -19,6 +20,7 @@ mod restores;
 mod tests;
 
 pub use crate::health::finding::{Cause, Finding, Remedy};
+pub use clocks::clock_skew;
 pub use keyspaces::{missing_shards, unrouted_shards};
 pub use legacy::classify_warnings;
 pub use namespaces::{open_cluster_warning, open_namespace_warning, stalled_move};

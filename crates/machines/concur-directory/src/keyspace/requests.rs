@@ -6,6 +6,7 @@ use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_shard_voters;
 use crate::placement::survival::check_survival;
 use crate::request::admin::check_name;
+use crate::request::history::HistoryTarget;
 use crate::{
     AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
@@ -132,7 +133,7 @@ impl Directory {
     }
 
     fn prepare_route(&self, name: &str, new: NewRoute, seed: u64, environment: &Environment) -> Prepared {
-        let NewRoute { prefix, shard_count, strategy, placement, regions, settings, .. } = new;
+        let NewRoute { prefix, shard_count, strategy, placement, regions, mut settings, .. } = new;
         if !(1..=SHARDS_PER_ROUTE_MAX).contains(&shard_count) {
             return Err(Invalid(format!("a route must have 1 to {SHARDS_PER_ROUTE_MAX} shards").into()));
         }
@@ -154,6 +155,7 @@ impl Directory {
         }
         self.check_routes_known(name)?;
         check_shared_spec(placement == Placement::Pinned, &settings, environment)?;
+        HistoryTarget { name, kind: "", is_per_key: false }.check(&mut settings, environment)?;
         let spec = NamespaceSpec { placement, regions, observers: None, settings };
         self.check_spec(GroupId(0), &spec, environment)?;
         check_survival(&spec, &strategy, environment)?;

@@ -21,6 +21,7 @@ fn settings(share: u32) -> NamespaceSettings {
         move_interval_ms: Some(4),
         local_reads_ms: Some(5),
         open: Some(true),
+        history_ms: Some(7),
     }
 }
 

@@ -4,6 +4,7 @@ mod namespaces;
 mod nodes;
 
 use crate::erasure::scrub::ERASURES_MAX;
+use crate::request::history::HistoryTarget;
 use crate::request::local_reads::LocalReadsTarget;
 use crate::{
     AuditPage, Availability, Command, Directory, DirectoryError, Environment, GroupReport, Namespace, NamespaceSettings, NamespaceSpec,
@@ -292,6 +293,7 @@ impl AdminReply {
         for namespace in self.directory.namespaces.values_mut() {
             namespace.spec.settings.local_reads_ms = None;
             namespace.spec.settings.open = None;
+            namespace.spec.settings.history_ms = None;
             if let Placement::Planned { survive: survive @ (Survival::Zone | Survival::EitherRegion), .. } = &mut namespace.spec.placement {
                 *survive = Survival::Node;
             }
@@ -303,6 +305,7 @@ impl AdminReply {
         for settings in self.configured_settings.values_mut() {
             settings.local_reads_ms = None;
             settings.open = None;
+            settings.history_ms = None;
         }
     }
 }
@@ -368,6 +371,7 @@ impl Directory {
             AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, mut spec, members } => {
                 self.check_new_namespace(id, &name)?;
                 check_kind(&kind, is_per_key, &spec.settings)?;
+                HistoryTarget { name: &name, kind: &kind, is_per_key }.check(&mut spec.settings, environment)?;
                 // The initial commands are a store's.
                 let initial_commands = if kind.is_empty() { environment.initial_commands_for(&spec) } else { Vec::new() };
                 let mut configuration = self.first_configuration(&kind, &strategy, is_per_key, &spec, &members, environment)?;

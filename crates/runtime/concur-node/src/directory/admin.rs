@@ -5,7 +5,7 @@ use super::{AdminError, ConsentCheck, DirectoryContext, HostedGroups, PendingPla
 use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
-use crate::ids::{is_directory_id, member_id};
+use crate::ids::{group_id, is_directory_id, member_id};
 use bytes::Bytes;
 use concur_base::{Footprint, GroupId, Wire};
 use concur_directory::apply::Approval;
@@ -297,7 +297,13 @@ impl DirectoryHandle {
         if self.0.custom_default_kind.is_some() {
             check_custom_settings(directory, &request)?;
         }
-        directory.prepare_beside_down_node(request, environment)
+
+        let mut command = directory.prepare_beside_down_node(request, environment)?;
+        if let Some(command) = &mut command {
+            let configured_ms = self.0.node.config.configured_settings(group_id("default")).history_ms;
+            directory.inherit_history(command, configured_ms, environment);
+        }
+        Ok(command)
     }
 
     pub(super) async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {

@@ -6,6 +6,7 @@ use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_voters;
 use crate::placement::survival::check_survival;
 use crate::placement::withdrawal::placement_command;
+use crate::request::history::HistoryTarget;
 use crate::request::local_reads::LocalReadsTarget;
 use crate::{
     AuditEvent, Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings,
@@ -246,6 +247,8 @@ impl Directory {
         }
         let reader = LocalReadsTarget { id, name, is_per_key: namespace.is_per_key, configuration: &namespace.configuration };
         self.check_local_reads(&reader, &mut update.settings, environment)?;
+        let store = HistoryTarget { name, kind: &namespace.configuration.kind, is_per_key: namespace.is_per_key };
+        store.check(&mut update.settings, environment)?;
         if self.is_on_every_node(id) {
             // An empty list asks for no observers of the operator's own. The nodes that do not vote still observe.
             update.observers = None;
