@@ -1,5 +1,6 @@
 //! `concur member list` and `concur status`: the membership, and the status of each member.
 
+use super::history::StoreHistories;
 use crate::connection::{ConnectArgs, OnlyNamespaceArgs, block_on};
 use crate::keyspace::tables::print_keyspace_status;
 use crate::placement::namespace::namespaces_table;
@@ -117,7 +118,8 @@ impl StatusArgs {
                 None => admin.status().await?,
             };
             let is_terminal = std::io::stdout().is_terminal();
-            let value = status.nodes.iter().map(|node| status_json(node, &status)).collect();
+            let histories = StoreHistories::of(&status.health);
+            let value = status.nodes.iter().map(|node| status_json(node, &status, &histories)).collect();
             self.output.print(&value, |is_wide| report_text(&status, is_wide, is_terminal))?;
             match status.check_namespaces() {
                 Ok(()) if status.nodes.iter().all(|node| node.errors().is_empty()) => Ok(()),
@@ -158,7 +160,7 @@ fn leader_transfer_blocker(report: &NodeStatus) -> Option<&str> {
     report.primary_group().map(|group| group.lead_waits.as_str()).filter(|blocker| !blocker.is_empty())
 }
 
-fn status_json(report: &NodeStatus, cluster: &ClusterStatus) -> Value {
+fn status_json(report: &NodeStatus, cluster: &ClusterStatus, histories: &StoreHistories<'_>) -> Value {
     let (status, reports) = (report.primary_status(), &cluster.nodes);
     json!({
         "name": report.name,
@@ -183,16 +185,17 @@ fn status_json(report: &NodeStatus, cluster: &ClusterStatus) -> Value {
         "groups": report.groups().iter().map(group_json).collect::<Vec<_>>(),
         "alarms": report.errors(),
         "findings": cluster.findings_of(report).map(finding_json).collect::<Vec<_>>(),
-        "namespaces": cluster.namespaces_on(report).map(namespace_json).collect::<Vec<_>>(),
+        "namespaces": cluster.namespaces_on(report).map(|namespace| namespace_json(namespace, histories)).collect::<Vec<_>>(),
     })
 }
 
-fn namespace_json(namespace: &NamespaceStatus) -> Value {
+fn namespace_json(namespace: &NamespaceStatus, histories: &StoreHistories<'_>) -> Value {
     json!({
         "name": namespace.name,
         "id": format!("{:x}", namespace.id),
         "health": namespace.health().as_str_name().trim_start_matches("NAMESPACE_HEALTH_").to_lowercase(),
         "problems": namespace.problems.iter().map(problem_json).collect::<Vec<_>>(),
+        "history": histories.json(&namespace.name),
     })
 }
 
@@ -213,6 +216,11 @@ fn report_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> Stri
     }
     // A note would distract from a fault.
     let shows_notes = is_wide || !status.health.findings.iter().any(ReportedFinding::is_error);
+    let histories = StoreHistories::of(&status.health);
+    if let Some(summary) = histories.summary().filter(|_| shows_notes) {
+        sections.extend(is_wide.then(|| histories.table()));
+        sections.push(summary);
+    }
     let unapplied = Vec::from_iter(status.health.nodes.iter().filter(|node| node.has_unapplied_file).map(|node| node.name.as_str()));
     if shows_notes && !unapplied.is_empty() {
         let nodes = unapplied.join(", ");

@@ -6,6 +6,7 @@ mod embedded_cluster;
 mod first_example;
 mod geography;
 mod golden_diagnostics;
+mod history;
 mod observation;
 mod remedies;
 mod second_start;

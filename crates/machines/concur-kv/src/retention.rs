@@ -1,7 +1,12 @@
 //! The auto-compaction policy: when to compact, and up to which revision.
 //!
 //! A node periodically passes in its clock and the current revision, and proposes the resulting compaction. There are two modes, as in
-//! etcd: keep the history of a period, or keep a number of revisions. This module performs no I/O.
+//! etcd: keep the history of a period, or keep a number of revisions. This module performs no I/O. A store with the setting
+//! `history` follows [`HistoryRetention`] instead.
+
+mod history;
+
+pub use history::{HISTORY_FLOOR_MS, HistoryRetention, HistorySample};
 
 use crate::Revision;
 use std::collections::VecDeque;

@@ -17,7 +17,7 @@ pub use concur_base::ReadOptions;
 pub use reply_budget::ReplyBudget;
 pub use service_requests::ServiceRequests;
 pub use session::Session;
-pub use status::{GroupStatus, MemberStatus};
+pub use status::{GroupStatus, MemberStatus, RetainedHistory};
 pub use token::{ConfirmedTokenResult, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;

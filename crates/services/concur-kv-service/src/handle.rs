@@ -262,7 +262,8 @@ pub(crate) fn needs_space(command: &Bytes) -> bool {
     if let Some((_, _, command)) = CrossCommand::decode(command) {
         return command.may_grow_store();
     }
-    Command::from_bytes(command).map_or_else(|_| ErasureCommand::decode(command).is_none(), |command| command.may_grow_store())
+    let is_maintenance = || ErasureCommand::decode(command).is_some() || concur_kv::SetHistory::decode(command).is_some();
+    Command::from_bytes(command).map_or_else(|_| !is_maintenance(), |command| command.may_grow_store())
 }
 
 /// The footprint of a read that follows every write, but returns no key's value, and so waits for no transaction's locks.

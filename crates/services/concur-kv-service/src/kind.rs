@@ -2,6 +2,7 @@
 
 use crate::auth_cache::TOKEN_TTL;
 use crate::handle::StoreHandle;
+use crate::history_keeper::{HistoryKeeper, HistoryMemory};
 use crate::loader::background_loader;
 use crate::lock_ttl::lock_ttl_min_s;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
@@ -12,6 +13,7 @@ use concur_base::{Corrupt, Ordering};
 use concur_kv::{Kv, Retention};
 use concur_node::handle::Handle;
 use concur_node::{Attachment, EntryScan, EntryVisitor, GroupContext, GroupOptions, Kind, Kinds, LocalReplica, Seed};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The options of all stores of a node.
@@ -19,7 +21,7 @@ use std::time::Duration;
 pub struct StoreOptions {
     /// The quota that this node proposes when it leads.
     pub quota_bytes: u64,
-    /// The history retention policy.
+    /// The retention policy of the stores that have no setting `history`.
     pub retention: Retention,
     /// The interval of progress notifications for idle watchers that requested them.
     pub notify_interval: Duration,
@@ -39,16 +41,20 @@ impl Default for StoreOptions {
 /// The store's replica is instantiated here, so it is compiled once, with this crate's optimisation level.
 #[inline(never)]
 pub fn store_kinds(options: StoreOptions) -> Kinds {
-    Kinds::new("store", StoreKind(options))
+    let history_memory = HistoryMemory::for_quota(options.quota_bytes);
+    Kinds::new("store", StoreKind { options, history_memory })
 }
 
-struct StoreKind(StoreOptions);
+struct StoreKind {
+    options: StoreOptions,
+    history_memory: Arc<HistoryMemory>,
+}
 
 impl Kind for StoreKind {
     type Machine = Kv;
 
     fn default_quota_bytes(&self) -> Option<u64> {
-        Some(self.0.quota_bytes)
+        Some(self.options.quota_bytes)
     }
 
     fn create_machine(&self, group: &GroupOptions) -> Kv {
@@ -57,10 +63,13 @@ impl Kind for StoreKind {
             Ordering::Partial => concur_kv::Ordering::PerKey,
         };
         // The logs of earlier releases rely on this quota. This release logs one before the first write.
-        Kv::new(concur_kv::Config { ordering, quota_bytes: self.0.quota_bytes, ..concur_kv::Config::default() })
+        Kv::new(concur_kv::Config { ordering, quota_bytes: self.options.quota_bytes, ..concur_kv::Config::default() })
     }
 
     fn write_successor_state(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
+        if seed.keeps_history() {
+            return concur_kv::write_state_with_history(scan, emit);
+        }
         let raise = |revision| seed.raised_revision(revision);
         if !concur_kv::write_successor_state(scan, raise, seed.auth_revision_min, seed.requires_auth, emit)? {
             return Err(Corrupt::new(format!(
@@ -77,7 +86,7 @@ impl Kind for StoreKind {
     }
 
     fn attach(&self, context: &GroupContext, handle: &Handle<Kv>, local: &mut LocalReplica<Kv>) -> Option<Attachment<Kv>> {
-        let StoreOptions { quota_bytes, retention, notify_interval, token_ttl } = self.0;
+        let StoreOptions { quota_bytes, retention, notify_interval, token_ttl } = self.options;
         local.replica_mut().set_loader(background_loader);
         let kv = local.replica().machine();
         match kv.started_from_index() {
@@ -105,7 +114,7 @@ impl Kind for StoreKind {
             watch_requests,
             serving_state,
             watch_hub,
-            retention,
+            history_keeper: HistoryKeeper::new(retention, self.history_memory.clone(), kv),
             quota_bytes,
             state_file,
             last_alive_ms,

@@ -3,11 +3,20 @@
 //! Each member of a new store begins with its own node's quota, so a logged one must precede the first write. A leader logs its own at
 //! once, and a member whose client is faster than that proposes one ahead of the client's command.
 
+use concur_kv::Kv;
+use concur_node::LocalReplica;
+
 /// How long the leader waits before it proposes the same quota again.
 pub(crate) const QUOTA_RETRY_MS: u64 = 5000;
 /// What a follower proposes until the leader replaces it. Its store may only look new because it is behind, and a quota that is too low
 /// would raise a lasting alarm. etcd's API reports the quota as a signed number.
 pub(crate) const UNLIMITED_BYTES: u64 = i64::MAX as u64;
+
+/// Whether this member's store may still lack a logged quota.
+pub(crate) fn is_new_store(local: &LocalReplica<Kv>) -> bool {
+    let (replica, kv) = (local.replica(), local.replica().machine());
+    kv.non_renewal_count() == 0 && kv.used_bytes() == 0 && replica.settings().configuration.epoch.0 == 0
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct QuotaProposer {

@@ -7,10 +7,11 @@
 //! leader, so a new leader first proposes to extend all leases by the length of that gap.
 
 use crate::handle::{WatchRequests, needs_space};
+use crate::history_keeper::HistoryKeeper;
 use crate::lease_expiry::{EXPIRY_TAG, ExpiryPacer, ExpiryReporter, LEASES_PER_COMMAND_MAX};
 use crate::lock_ttl::lock_ttl_min_s;
 use crate::per_key_maintenance::PerKeyMaintenance;
-use crate::quota::{QUOTA_RETRY_MS, QuotaProposer, UNLIMITED_BYTES};
+use crate::quota::{QUOTA_RETRY_MS, QuotaProposer, UNLIMITED_BYTES, is_new_store};
 use crate::root_inheritance::root_hash;
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
@@ -19,7 +20,7 @@ use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
 use concur_base::{StateMachine, Wire};
 use concur_kv::cross_txn::CrossCommand;
-use concur_kv::{AlarmKind, AuthRevision, AutoCompaction, Command, Kv, Retention, Revision};
+use concur_kv::{AlarmKind, AuthRevision, Command, Kv, Revision};
 use concur_node::finding::{Cause, Finding};
 use concur_node::handle::{Answer, GroupStatus};
 use concur_node::{GroupTasks, LocalReplica, Urgency};
@@ -30,8 +31,6 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of watch requests handled in one poll.
 const WATCH_REQUESTS_PER_POLL_MAX: usize = 4096;
-/// Automatic compaction at shorter intervals than this needs more than one tick per second.
-const PRECISE_COMPACTION_MS: u64 = 10_000;
 /// The number of commands proposed at once to advance a compaction.
 const COMPACTION_COMMANDS_PER_ROUND: usize = 64;
 
@@ -40,7 +39,7 @@ pub(crate) struct StoreTasksOptions {
     pub(crate) watch_requests: WatchRequests,
     pub(crate) serving_state: Arc<ServingState>,
     pub(crate) watch_hub: WatchHub,
-    pub(crate) retention: Retention,
+    pub(crate) history_keeper: HistoryKeeper,
     /// This node's configured quota, which takes effect when it leads.
     pub(crate) quota_bytes: u64,
     /// The engine's file.
@@ -59,8 +58,6 @@ pub(crate) struct StoreTasks {
 
     /// The origin of the monotonic times below.
     started_at: Instant,
-    auto_compaction: AutoCompaction,
-    next_sample_at_ms: u64,
     quota_proposer: QuotaProposer,
     /// When a leader was last known, by the wall clock.
     leader_seen_wall_ms: u64,
@@ -80,15 +77,12 @@ pub(crate) struct StoreTasks {
 impl StoreTasks {
     pub(crate) fn new(options: StoreTasksOptions, kv: &Kv) -> Self {
         options.serving_state.hold_clients();
-        let auto_compaction = AutoCompaction::new(options.retention);
         let leader_seen_wall_ms = options.last_alive_ms;
         Self {
             options,
             request_buffer: Vec::new(),
 
             started_at: Instant::now(),
-            auto_compaction,
-            next_sample_at_ms: 0,
             quota_proposer: QuotaProposer::default(),
             leader_seen_wall_ms,
             is_leader: false,
@@ -143,18 +137,6 @@ impl StoreTasks {
             propose_quota(local, quota_bytes, QUOTA_RETRY_MS);
         }
     }
-
-    fn maybe_compact(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
-        let Some(interval_ms) = self.auto_compaction.interval_ms() else { return };
-        if now_ms < self.next_sample_at_ms {
-            return;
-        }
-        self.next_sample_at_ms = now_ms + interval_ms;
-        let compaction_revision = self.auto_compaction.sample(now_ms, local.replica().machine().revision());
-        if let Some(revision) = compaction_revision.filter(|_| self.is_leader) {
-            local.propose(Command::Compact { revision }.by_node().to_bytes());
-        }
-    }
 }
 
 impl GroupTasks<Kv> for StoreTasks {
@@ -185,12 +167,11 @@ impl GroupTasks<Kv> for StoreTasks {
     }
 
     fn before_command(&mut self, local: &mut LocalReplica<Kv>, timeout: Duration) {
-        let (replica, kv) = (local.replica(), local.replica().machine());
-        let is_new_store = kv.non_renewal_count() == 0 && kv.used_bytes() == 0 && replica.settings().configuration.epoch.0 == 0;
-        if !is_new_store {
+        if !is_new_store(local) {
             return;
         }
 
+        let (replica, kv) = (local.replica(), local.replica().machine());
         let decides_quota = local.is_leader() || replica.settings().configuration.members.len() == 1;
         let default_bytes = if decides_quota { kv.config().quota_bytes } else { UNLIMITED_BYTES };
         let quota_bytes = local.settings().quota_bytes.unwrap_or(default_bytes);
@@ -238,7 +219,7 @@ impl GroupTasks<Kv> for StoreTasks {
             let now_ms = self.now_ms(local);
             self.maintain_leases(local, now_ms, wall_ms);
             self.maintain_quota(local);
-            self.maybe_compact(local, now_ms);
+            self.options.history_keeper.tick(local, now_ms, wall_ms);
             self.options.resolver.tick(local, &mut self.options.serving_state.transaction_duties(), now_ms);
             if self.is_leader {
                 let commands = self.per_key_maintenance.due_commands(local.replica().machine(), now_ms);
@@ -252,11 +233,10 @@ impl GroupTasks<Kv> for StoreTasks {
 
     fn needs_ticks(&self, local: &LocalReplica<Kv>) -> bool {
         let kv = local.replica().machine();
-        let has_frequent_compaction = self.auto_compaction.interval_ms().is_some_and(|interval_ms| interval_ms < PRECISE_COMPACTION_MS);
         kv.next_expiry_ms().is_some()
             || kv.is_compacting()
             || self.options.watch_hub.has_streams()
-            || has_frequent_compaction
+            || self.options.history_keeper.needs_ticks()
             || (self.is_leader && kv.has_transaction_timers())
     }
 
@@ -288,6 +268,7 @@ impl GroupTasks<Kv> for StoreTasks {
         let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
         status.alarms.extend([AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name));
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
+        self.options.history_keeper.fill_status(machine, status);
         status.can_have_users = true;
         status.is_auth_enabled = machine.auth().is_enabled();
         status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));
@@ -352,8 +333,8 @@ fn propose_quota(local: &mut LocalReplica<Kv>, quota_bytes: u64, timeout_ms: u64
 }
 
 /// Proposes redundant compactions. Every command, even a rejected one, removes a few compacted versions; an idle store would otherwise keep
-/// them.
+/// them. `Kv::compacted` includes the erased revision, and compacting to that would discard the history of all keys.
 fn continue_compaction(local: &mut LocalReplica<Kv>) {
-    let command = Command::Compact { revision: local.replica().machine().compacted() }.by_node().to_bytes();
+    let command = Command::Compact { revision: local.replica().machine().history_start() }.by_node().to_bytes();
     (0..COMPACTION_COMMANDS_PER_ROUND).for_each(|_| local.propose(command.clone()));
 }

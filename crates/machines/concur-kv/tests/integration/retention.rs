@@ -1,5 +1,7 @@
 //! Tests of auto-compaction in virtual time, with three replicas, leader changes and clock skew.
 
+mod history;
+
 use concur_kv::{AutoCompaction, Command, Config, Kv, Put, RangeQuery, Retention, Revision};
 
 const MINUTE_MS: u64 = 60_000;

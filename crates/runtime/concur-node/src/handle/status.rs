@@ -156,6 +156,10 @@ pub struct GroupStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub root_hash: Option<concur_directory::RootHash>,
+    /// How much history the store has, if it records the times of its revisions.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub history: Option<RetainedHistory>,
     /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.
@@ -179,6 +183,23 @@ pub struct GroupStatus {
     pub alarms: Vec<&'static str>,
     /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
     pub gauges: BTreeMap<&'static str, u64>,
+}
+
+/// How much history a store has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RetainedHistory {
+    /// How far back it can be read by time.
+    pub retained_ms: u64,
+    /// Its setting `history`; 0 if it has none.
+    pub period_ms: u64,
+    /// The number of versions that only the history has.
+    pub old_versions: u64,
+    /// Their part of the quota.
+    pub old_bytes: u64,
+    /// Whether it has less than its period because space was short.
+    pub has_yielded: bool,
+    /// Whether the setting overrides this node's automatic compaction.
+    pub overrides_flag: bool,
 }
 
 impl GroupStatus {

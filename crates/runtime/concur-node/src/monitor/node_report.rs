@@ -2,7 +2,7 @@
 
 use crate::directory::DirectoryHandle;
 use crate::groups::control::NodeSnapshot;
-use crate::handle::{GroupStatus, MemberState, MemberStatus};
+use crate::handle::{GroupStatus, MemberState, MemberStatus, RetainedHistory};
 use crate::metrics::recorders::measurement_time;
 use crate::monitor::access_findings::access_findings;
 use crate::monitor::certificate_watch::CertificateReport;
@@ -44,6 +44,7 @@ impl NodeReport<'_> {
             settings: context.config.reported_settings.clone().into_iter().collect(),
             has_unapplied_file: self.has_unapplied_file(),
             certificates: self.certificates.loaded.clone(),
+            time_ms: context.clock.wall_clock_ms(),
         }
     }
 
@@ -202,6 +203,7 @@ impl NodeReport<'_> {
             disk_bytes: status.storage_bytes,
             used_bytes: status.storage_used_bytes,
             quota_bytes: status.quota_bytes,
+            history: status.history.map(history_to_proto),
             alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
             auth_enabled,
             has_copied_root_hash: directory.is_some_and(|directory| directory.has_copied_root_hash(status.group, status.root_hash)),
@@ -209,6 +211,11 @@ impl NodeReport<'_> {
             findings: findings.chain(self.overload_finding(status)).chain(access_findings).map(Into::into).collect(),
         }
     }
+}
+
+fn history_to_proto(history: RetainedHistory) -> pb::RetainedHistory {
+    let RetainedHistory { retained_ms, period_ms, old_versions, old_bytes, has_yielded, overrides_flag } = history;
+    pb::RetainedHistory { retained_ms, period_ms, old_versions, old_bytes, has_yielded, overrides_flag }
 }
 
 /// This node's region in the configurations of its groups. A node that joined has none in its own.

@@ -9,7 +9,7 @@ use crate::ids::member_id;
 use crate::monitor::node_report::NodeReport;
 use crate::queries::catalog::StatusQuery;
 use bytes::Bytes;
-use concur_directory::health::{PlacementSurvey, assess_health, restore_findings};
+use concur_directory::health::{PlacementSurvey, assess_health, clock_skew, restore_findings};
 use concur_directory::{AdminReply, AdminRequest};
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, StatusResponse};
 use futures_util::future::{join, join_all, join3};
@@ -92,8 +92,12 @@ impl Surveyor {
         };
         let id = member_id(self.directory.0.node.local_identity.link_cluster_id, &name);
         let deadline = tokio::time::Instant::now() + PEER_TIMEOUT;
+        let clock = &self.directory.0.node.clock;
+        let asked_ms = clock.wall_clock_ms();
         let (health, reason) = match timeout_at(deadline, fetch).await {
             Ok(Some(mut report)) => {
+                let skew = clock_skew(report.time_ms, self.directory.node_name(), asked_ms..=clock.wall_clock_ms());
+                report.findings.extend(skew.map(Into::into));
                 report.findings.extend(self.check_name(&address).map(Into::into));
                 return report;
             }
