@@ -63,7 +63,8 @@ def check_setup(control_plane: SystemdHost) -> None:
     system_file = WORK_DIR / "prod/system.toml"
     start, header, keys = system_file.read_text().partition("[security.client]")
     assert find_text("toml").startswith(header + keys), f"the guide does not continue the file of init, which ends with {header}{keys}"
-    system_file.write_text(start + find_text("toml"))
+    assert 'history = "26h"' in start
+    system_file.write_text(start.replace('history = "26h"', 'history = "15m"') + find_text("toml"))
 
     assert "HEALTHY: all 3 nodes are up" in run(find_block("--new-cluster"))
     # A reader who was interrupted starts the step again.

@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 import threading
+import tomllib
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -405,6 +406,28 @@ def test_only_the_creation_of_the_stateful_set_asks_for_a_new_cluster(tmp_path: 
     assert timedelta(0) < time_left([]) <= timedelta(hours=1)
     assert time_left([], "bootstrap=false") < timedelta(0)
     assert time_left(render(VARIANTS["plain"])["StatefulSet"]) < timedelta(0)
+
+
+def test_only_a_new_release_gets_a_history_and_no_retention_is_shortened(tmp_path: Path) -> None:
+    def history(config: str, *settings: str, stateful_sets: list[dict[str, Any]] | None = None) -> str | None:
+        (tmp_path / "concur.toml").write_text(config)
+        with contextlib.nullcontext([]) if stateful_sets is None else mock_kubernetes(stateful_sets, tmp_path) as flags:
+            [files] = render([*VARIANTS["plain"], *settings], f"--set-file=config={tmp_path}/concur.toml", *flags)["ConfigMap"]
+        return tomllib.loads(files["data"]["concur.toml"]).get("system", {}).get("history")
+
+    namespace = "[[namespace]]\nname = 'a'\nhistory = '7d'\n"
+    for system in ["", "[system] # history = '1h'\nlead = ['a']\n", "system.share = 2\n", "system = { share = 2 }\n"]:
+        assert history(system + namespace) == "26h", system
+    for system in ["[system]\nlead = ['a']\nhistory = '3d'\n", "system.history = '3d'\n", "system = { share = 2, history = '3d' }\n"]:
+        assert history(system + namespace) == "3d", system
+
+    for retention in ["compactionRetention=72h", "compactionRetention=0", "extraArgs={--auto-compaction-mode=revision}"]:
+        assert history("", retention) is None, retention
+
+    [nodes] = render(VARIANTS["plain"])["StatefulSet"]
+    assert history("", stateful_sets=[nodes]) == "26h"
+    del nodes["metadata"]["annotations"]["concur/history"]
+    assert history("", stateful_sets=[nodes]) is None, "an earlier release keeps its retention"
 
 
 def test_only_a_new_empty_cluster_needs_a_choice_of_authentication(tmp_path: Path) -> None:

@@ -42,7 +42,8 @@ strictAccess: ""
 regionLabel: topology.kubernetes.io/zone
 region: ""
 
-# How long stores keep old versions of their keys.
+# How long stores without the setting `history` keep old versions of their keys. If you leave this as it is, a new release gets
+# `history = "26h"` under `[system]`, unless `config` has that key.
 compactionRetention: 1h
 # A configuration file without members, for timeouts, limits and the first strategy. With `apply`, it describes the whole cluster.
 config: ""

@@ -24,6 +24,36 @@ would renew the request forever. `lookup` then returns nothing, whereas it other
 {{- else }}1970-01-01T00:00:00Z{{ end }}
 {{- end }}
 
+{{/*
+The `history` that the chart adds to `config`, or nothing. Only a new release gets it, and its StatefulSet remembers that. Without access
+to Kubernetes every release looks new, so a release with a retention of its own never gets it, and the addition can only lengthen one.
+*/}}
+{{- define "concur.addedHistory" -}}
+{{- $system := regexFind `(?ms)^[ \t]*\[\s*["']?system["']?\s*\].*?(^[ \t]*\[|\z)` .Values.config }}
+{{- $systemKeys := regexFindAll `(?m)^[ \t]*["']?system["']?\s*(\..*|=\s*\{[^}]*)` .Values.config -1 | join "\n" }}
+{{- $hasHistory := regexMatch `(?m)^[^#\n]*\bhistory["']?\s*=` (print $system "\n" $systemKeys) }}
+{{- $hasFlags := regexMatch `(?i)auto.compaction` (toJson (list .Values.extraArgs .Values.extraEnv)) }}
+{{- if not (or $hasHistory $hasFlags (ne (toString .Values.compactionRetention) "1h")) }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "concur.name" .) }}{{ get .metadata.annotations "concur/history" }}
+{{- else }}26h{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The configuration file. TOML has three ways to write the table `system`, and allows only one of them in a file. */}}
+{{- define "concur.config" -}}
+{{- $config := .Values.config }}
+{{- $header := `(?m)^([ \t]*\[\s*["']?system["']?\s*\].*)$` }}
+{{- $inline := `(?m)^([ \t]*["']?system["']?\s*=\s*\{)` }}
+{{- with include "concur.addedHistory" . }}
+{{- $key := printf "history = %q" . }}
+{{- if regexMatch $header $config }}{{ $config = regexReplaceAll $header $config (print "${1}\n" $key) }}
+{{- else if regexMatch $inline $config }}{{ $config = regexReplaceAll $inline $config (print "${1} " $key ",") }}
+{{- else }}{{ $config = printf "system.%s\n%s" $key $config }}
+{{- end }}
+{{- end }}
+{{- $config }}
+{{- end }}
+
 {{- define "concur.scheme" -}}
 {{ eq .Values.tls.mode "none" | ternary "http" "https" }}
 {{- end }}

@@ -10,6 +10,9 @@ kind: StatefulSet
   annotations:
     concur/size: {{ quote .Values.size }}
     concur/scheme: {{ include "concur.scheme" . }}
+    {{- with include "concur.addedHistory" . }}
+    concur/history: {{ quote . }}
+    {{- end }}
 spec:
   replicas: {{ add .Values.size .Values.retiring }}
   serviceName: {{ $name }}-nodes
@@ -25,7 +28,7 @@ spec:
       labels:
         {{- include "concur.nodeLabels" . | nindent 8 }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
-      annotations: {{ merge (dict "concur/config-checksum" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
+      annotations: {{ merge (dict "concur/config-checksum" (include "concur.config" . | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
       {{- include "concur.podSettings" (list . (dict "serviceAccountName" $restoreAccount)) | nindent 6 }}
       terminationGracePeriodSeconds: 60
@@ -222,7 +225,7 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "concur.metadata" (list . "-config") }}
 data:
-  concur.toml: {{ quote .Values.config }}
+  concur.toml: {{ include "concur.config" . | quote }}
   new-cluster-until: {{ include "concur.newClusterUntil" . | quote }}
 ---
 apiVersion: policy/v1

@@ -17,6 +17,9 @@ const HEADER: &str = "\
 /// The start of the lab's opening comment, whose steps are done once the file is deployed.
 const LAB_HEADER_START: &str = "# Written by `concur lab`";
 
+/// The history of a new deployment. It spans the time between two daily backups.
+const HISTORY: &str = "26h";
+
 /// The keys whose values may name members.
 const MEMBER_REFERENCES: [&str; 4] = ["lead", "voters", "members", "observers"];
 
@@ -80,6 +83,9 @@ fn edit(document: &mut DocumentMut, system: &System, members: &[Member]) -> Opti
     settings.remove("quorum_size");
     if !system.data_dir.is_absolute() {
         set(settings, "data_dir", SERVICE_DATA_DIR);
+    }
+    if system.history.is_none() {
+        set(settings, "history", HISTORY);
     }
     if !system.node_list && !system.members.is_empty() {
         set(settings, "voters", Array::from_iter(members.iter().map(|member| &member.name)));

@@ -80,6 +80,17 @@ fn distant_regions_get_longer_timeouts_unless_the_file_has_its_own() {
 }
 
 #[test]
+fn new_deployment_keeps_26_hours_of_history_unless_the_file_has_its_own() {
+    let history_hours = |file: Option<&str>| {
+        let text = system_file::build(file, &options("a.test,b.test,c.test", file).hosts).unwrap();
+        protected_system::parse(&text, &text).unwrap().history.map(|period| period.as_secs() / 3600)
+    };
+    assert_eq!(history_hours(None), Some(26));
+    assert_eq!(history_hours(Some("[system]\nhistory = '7d'")), Some(168));
+    assert_eq!(history_hours(Some("[system]\nhistory = '0s'")), Some(0));
+}
+
+#[test]
 fn bundle_has_the_links_and_every_members_region() {
     let parent = tempfile::tempdir().unwrap();
     let file = format!("{LAB_FILE}\n[[link]]\nbetween = ['ohio', 'oregon']\nround_trip = '70 ms'\n");
