@@ -1,6 +1,6 @@
 //! The setting `history`: its encoding, the namespaces that cannot have it, and the default of new stores.
 
-use crate::model::Model;
+use crate::model::{ExecuteChecked, Model};
 use concur_base::Wire;
 use concur_directory::{
     DirectoryRequest, HISTORY_MS_MAX, KeyspaceChange, NamespaceSettings, NamespaceUpdate, NewNamespace, NewRoute, RequestInternals,
