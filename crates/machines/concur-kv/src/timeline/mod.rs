@@ -40,7 +40,7 @@ pub(crate) struct Timeline {
     pub(crate) marks: ErasureMarks,
     /// The times do not decrease from this revision on.
     sorted_from: Revision,
-    /// The size of the blocks, which counts towards the quota.
+    /// The size of all blocks.
     size_bytes: u64,
     is_header_dirty: bool,
     /// The numbers of the blocks that differ from the stored state.
@@ -80,8 +80,9 @@ impl Timeline {
         self.header?.erased_revision
     }
 
+    /// The size that counts towards the quota. No compaction frees the first block, so that is exempt, and an empty store has size 0.
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.size_bytes
+        self.size_bytes - self.blocks.front().map_or(0, |block| block.size_bytes)
     }
 
     /// Starts the timeline at the current revision unless it has started, and sets the period.

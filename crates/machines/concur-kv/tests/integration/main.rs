@@ -5,6 +5,8 @@ mod coordinator_vectors;
 mod cross_txn;
 mod erasure;
 mod etcd_semantics;
+mod history;
+mod history_model;
 mod keyspace;
 mod large_responses;
 mod locks;
