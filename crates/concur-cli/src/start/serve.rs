@@ -111,7 +111,7 @@ pub(crate) struct ServeArgs {
     /// Auth token type: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
     #[arg(long, env = "CONCUR_AUTH_TOKEN", hide_env_values = true, default_value = "simple", value_name = "KIND,…")]
     auth_token: String,
-    /// Lifetime of a simple token after its last use, in seconds
+    /// Lifetime of a token other than a JWT after its last use, in seconds
     #[arg(long, env = "CONCUR_AUTH_TOKEN_TTL", default_value_t = 300, value_parser = parse_token_ttl, value_name = "SECONDS")]
     auth_token_ttl: u64,
     /// bcrypt cost for password hashes; each increment doubles the work
