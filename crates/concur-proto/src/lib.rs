@@ -94,6 +94,22 @@ pub mod concur {
             include!("generated/concur.admin.v1.rs");
         }
     }
+    /// The service that carries calls to many namespaces of one node.
+    pub mod batch {
+        /// Version 1 of the batch service.
+        #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+        pub mod v1 {
+            include!("generated/concur.batch.v1.rs");
+        }
+    }
+    /// The service for the past versions of keys.
+    pub mod history {
+        /// Version 1 of the history service.
+        #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+        pub mod v1 {
+            include!("generated/concur.history.v1.rs");
+        }
+    }
     /// The lock service.
     pub mod lock {
         /// Version 1 of the lock service.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const PROTO_CRATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-proto");
-const PROTOS: [&str; 12] = [
+const PROTOS: [&str; 14] = [
     "etcd/kv.proto",
     "etcd/auth.proto",
     "etcd/lease.proto",
@@ -21,6 +21,8 @@ const PROTOS: [&str; 12] = [
     "etcd/election.proto",
     "concur/concur.proto",
     "concur/txn.proto",
+    "concur/batch.proto",
+    "concur/history.proto",
     "concur/lock.proto",
     "concur/admin.proto",
     "concur/peer.proto",

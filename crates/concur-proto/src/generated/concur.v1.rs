@@ -314,6 +314,9 @@ pub struct WatchEvent {
     /// Whether `previous` was requested and existed, but has been compacted.
     #[prost(bool, tag = "6")]
     pub is_previous_compacted: bool,
+    /// An encoded `RevisionInfo`, with the time, the author and the transaction. Empty in a tree, and if the revision has no time.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub revision_info: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `WatchEvent`.
 pub mod watch_event {

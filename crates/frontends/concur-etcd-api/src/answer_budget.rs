@@ -3,7 +3,7 @@
 //! A query reserves its size limit, and returns the unused part. If that much is not free, it runs with a lower limit, and only an answer
 //! above that waits for its turn. No reservation waits for a client: an encoded response counts towards the budget for responses instead.
 
-use concur_kv::{Answer, KeyValue, OpReply, RESPONSE_BYTES_MAX, TxnReply};
+use concur_kv::{Answer, HistoryPage, KeyHistory, KeyValue, OpReply, RESPONSE_BYTES_MAX, TxnReply};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// An answer of at most this size does not count.
@@ -68,12 +68,19 @@ pub(crate) fn answer_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Range(range) => key_value_bytes(&range.kvs),
         Answer::Txn(txn) => txn_bytes(txn),
+        Answer::History(page) => history_bytes(page),
         Answer::Lease(lease) => lease.keys.iter().map(|key| size_of_val(key) + key.len()).sum(),
         Answer::Leases { ids, .. } => size_of_val(&ids[..]),
         Answer::Names { names, .. } => names.iter().map(String::len).sum(),
         Answer::Role { permissions, .. } => permissions.iter().map(|permission| permission.key.len() + permission.range_end.len()).sum(),
-        Answer::Refused(_) | Answer::Alarms { .. } | Answer::Status(_) | Answer::Hash(_) | Answer::Auth(_) => 0,
+        Answer::Refused(_) | Answer::HistoryRefused(_) | Answer::Alarms { .. } | Answer::Status(_) | Answer::Hash(_) | Answer::Auth(_) => 0,
     }
+}
+
+fn history_bytes(page: &HistoryPage) -> usize {
+    let key_bytes =
+        |key: &KeyHistory| size_of_val(key) + key.key.len() + key_value_bytes(key.base.as_slice()) + key_value_bytes(&key.changes);
+    page.keys.iter().map(key_bytes).sum::<usize>() + size_of_val(&page.revisions[..])
 }
 
 fn txn_bytes(txn: &TxnReply) -> usize {

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use concur_proto::concur::history::v1::histories_server::HistoriesServer;
 use concur_proto::concur::lock::v1::locks_server::LocksServer;
 use concur_proto::concur::txn::v1::transactions_server::TransactionsServer;
 use concur_proto::etcdserverpb::auth_server::AuthServer;
@@ -33,7 +34,7 @@ use crate::health::HealthService;
 use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
 use concur_http::scheduling::mark_bulk;
-use concur_http::{Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
+use concur_http::{ClientThreads, Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
 use concur_kv_grpc::guard_call;
 
 const NAMESPACE_ID_HEADER: HeaderName = HeaderName::from_static(concur_proto::metadata::NAMESPACE_ID);
@@ -59,6 +60,7 @@ struct Services {
     lock: LockServer<Etcd>,
     locks: LocksServer<Etcd>,
     transactions: TransactionsServer<Etcd>,
+    histories: HistoriesServer<Etcd>,
     election: ElectionServer<Etcd>,
     health: HealthServer<HealthService>,
 }
@@ -76,6 +78,7 @@ impl EtcdFrontend {
             lock: LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             locks: LocksServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             transactions: TransactionsServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
+            histories: HistoriesServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             election: ElectionServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             health: HealthServer::new(HealthService::Store(Box::new(etcd.clone())))
                 .max_decoding_message_size(bytes_max)
@@ -107,7 +110,7 @@ impl EtcdFrontend {
     ///
     /// Fails if the threads cannot be started or the listener fails permanently.
     pub async fn serve(self, socket: Socket, limits: ServeLimits, stop: watch::Receiver<bool>) -> std::io::Result<usize> {
-        serve_with(socket, Dispatch::for_clients(self.clone(), limits.threads)?, self, limits, stop).await
+        serve_with(socket, Dispatch::for_clients(self.clone(), ClientThreads::start(limits.threads)?), self, limits, stop).await
     }
 
     pub(super) fn etcd(&self) -> &Etcd {
@@ -208,6 +211,7 @@ impl EtcdFrontend {
             Some("v3electionpb.Election") => services.election.clone().call(request),
             Some("concur.lock.v1.Locks") => services.locks.clone().call(request),
             Some("concur.txn.v1.Transactions") => services.transactions.clone().call(request),
+            Some("concur.history.v1.Histories") => services.histories.clone().call(request),
             Some("grpc.health.v1.Health") => services.health.clone().call(request),
             _ if is_reflection_path(path) => handle_reflection(request),
             _ => {

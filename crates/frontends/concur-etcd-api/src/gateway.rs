@@ -37,7 +37,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::LargeRange;
+use crate::message_reader::MessageReader;
+use crate::{LargeRange, wants_revision_info};
 use concur_base::ErrorCause;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
 use concur_http::scheduling::{mark_bulk, request_task, response_budget};
@@ -123,7 +124,7 @@ pub(crate) fn handle_request(
 
 async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, bytes_max: usize) -> Result<(Route, Request<Body>), Status> {
     let (parts, body) = request.into_parts();
-    let route = paths::find_route(parts.uri.path()).ok_or_else(|| ErrorCause::UnknownPath.attach(Status::not_found("Not Found")))?;
+    let mut route = paths::find_route(parts.uri.path()).ok_or_else(|| ErrorCause::UnknownPath.attach(Status::not_found("Not Found")))?;
     if parts.method != Method::POST {
         return Err(Status::unimplemented("Method Not Allowed"));
     }
@@ -145,6 +146,9 @@ async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, b
     *grpc_request.version_mut() = http::Version::HTTP_2;
     *grpc_request.headers_mut() = grpc_metadata(&parts.headers);
     *grpc_request.extensions_mut() = parts.extensions;
+    if route.is_server_streaming && wants_revision_info(grpc_request.headers()) {
+        route.extend_watch_events();
+    }
     // In etcd's gateway, a certificate only admits the connection. The user is identified by a token.
     if !is_admin_api_path(parts.uri.path()) || is_relayed(&parts.headers) {
         grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
@@ -167,7 +171,7 @@ async fn to_http_response(route: Route, grpc_response: Response<Body>, is_packed
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
-    let responses = ResponseReader { body, buffer: Bytes::new(), output: route.output };
+    let responses = ResponseReader { messages: MessageReader::new(body), output: route.output };
     let mut response = match head.extensions.remove::<LargeRange>() {
         Some(large_range) if is_packed => {
             mark_bulk();
@@ -187,9 +191,7 @@ async fn to_http_response(route: Route, grpc_response: Response<Body>, is_packed
 }
 
 async fn unary_response(mut responses: ResponseReader, is_packed: bool) -> Result<Response<Body>, Status> {
-    let message = responses.next_message().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
-    // The status follows the message, in the trailers.
-    responses.next_message().await?;
+    let message = responses.messages.read_only_message(|_| Ok(())).await?;
     // Only a store that is ordered per key has larger messages, whose conversions must take turns.
     if is_packed && message.len() < HUGE_MESSAGE_BYTES {
         return packed_range::whole_response(&responses.output, message);
@@ -220,41 +222,17 @@ async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Bo
     Ok(response)
 }
 
-/// Splits a gRPC response body into messages.
+/// Converts the messages of a gRPC response.
 struct ResponseReader {
-    body: Body,
-    buffer: Bytes,
+    messages: MessageReader,
     output: MessageDescriptor,
 }
 
 impl ResponseReader {
     async fn next_line(&mut self) -> Result<Option<String>, Status> {
-        let Some(message) = self.next_message().await? else { return Ok(None) };
+        let Some(message) = self.messages.next_message().await? else { return Ok(None) };
         let json = message_to_json(&self.output, message).await?;
         Ok(Some(["{\"result\":", &json, "}\n"].concat()))
-    }
-
-    /// Returns the next message, `None` at the end, or the error status that ended the call.
-    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(message) = take_message(&mut self.buffer)? {
-                return Ok(Some(message));
-            }
-            match self.body.frame().await.transpose()? {
-                None => return Ok(None),
-                Some(frame) => match frame.into_data() {
-                    // A service's frames end with a message, so they are not copied.
-                    Ok(data) if self.buffer.is_empty() => self.buffer = data,
-                    Ok(data) => self.buffer = [&self.buffer[..], &data].concat().into(),
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().unwrap_or_default();
-                        if let Some(status) = Status::from_header_map(&trailers).filter(|status| status.code() != Code::Ok) {
-                            return Err(status);
-                        }
-                    }
-                },
-            }
-        }
     }
 }
 
@@ -323,26 +301,12 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Frames a message for gRPC: uncompressed and length-prefixed.
-fn frame_message(message: &[u8]) -> Bytes {
+pub(crate) fn frame_message(message: &[u8]) -> Bytes {
     let mut frame_bytes = BytesMut::with_capacity(message.len() + 5);
     frame_bytes.extend_from_slice(&[0]);
     frame_bytes.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
     frame_bytes.extend_from_slice(message);
     frame_bytes.freeze()
-}
-
-/// Removes the first message from the buffer, if it is complete.
-fn take_message(buffer: &mut Bytes) -> Result<Option<Bytes>, Status> {
-    let Some(head) = buffer.first_chunk::<5>() else { return Ok(None) };
-    if head[0] != 0 {
-        return Err(Status::internal("the call's response is unexpectedly compressed"));
-    }
-    let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-    if buffer.len() - 5 < length {
-        return Ok(None);
-    }
-    let _ = buffer.split_to(5);
-    Ok(Some(buffer.split_to(length)))
 }
 
 /// An error as a complete HTTP response.
@@ -428,18 +392,6 @@ pub(crate) fn range_to_json(message: Bytes) -> Result<String, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn fragmented_frames_are_reassembled() {
-        let frame_bytes = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
-        let (mut buffer, mut messages) = (Bytes::new(), Vec::new());
-        for byte in frame_bytes {
-            buffer = [&buffer[..], &[byte]].concat().into();
-            messages.extend(take_message(&mut buffer).unwrap());
-        }
-        assert_eq!(messages, [&b"one"[..], b"", b"three"]);
-        assert!(take_message(&mut Bytes::from_static(&[1, 0, 0, 0, 0])).is_err());
-    }
 
     #[tokio::test]
     async fn large_message_is_not_converted_while_the_response_budget_is_exhausted() {

@@ -8,6 +8,7 @@ use super::{
 use crate::answer_budget::{answer_bytes, key_value_bytes};
 use crate::call_meter::response_bytes;
 use crate::metrics::Call;
+use crate::page_limit::PageLimit;
 use concur_access::user_name;
 use concur_http::ResponseCharge;
 use concur_http::overload::unread_responses_status;
@@ -130,13 +131,17 @@ impl Etcd {
         let is_health_check = || query.key == "health" && query.range_end.is_empty();
         self.check_shard(|shard| if is_health_check() { Ok(()) } else { shard.check_range(&query.key, &query.range_end) })?;
         let summary = ReadSummary::of(&query);
+        let page_limit = if query.limit > 0 { PageLimit::from_metadata(head.metadata())? } else { None };
         if let Some(read_metadata) = &read_metadata {
             Box::pin(self.wait_for_level(read_metadata, freshness, &context)).await?;
         }
         let started_at = std::time::Instant::now();
         let pending = meter.begin_wait();
         let last_step = match self.read_range(query, read_level(freshness != Level::Strong), &context).inspect(|_| pending.end()).await {
-            Ok(range) => {
+            Ok(mut range) => {
+                if let Some(page_limit) = page_limit {
+                    page_limit.truncate(&mut range);
+                }
                 annotate(|record| record.revision = range.answer.revision.0.unsigned_abs());
                 let mut answer = self.range_response(range, &context);
                 self.announce_local_reads(&mut answer);
@@ -538,11 +543,11 @@ fn response_fingerprint(response: &Response<pb::RangeResponse>) -> u64 {
     }
 }
 
-fn read_level(is_serializable: bool) -> Level {
+pub(super) fn read_level(is_serializable: bool) -> Level {
     if is_serializable { Level::Eventual } else { Level::Strong }
 }
 
-fn has_write(txn: &pb::TxnRequest) -> bool {
+pub(super) fn has_write(txn: &pb::TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(pb::request_op::Request::RequestRange(_)) | None => false,
         Some(pb::request_op::Request::RequestTxn(nested_txn)) => has_write(nested_txn),

@@ -20,6 +20,7 @@ mod access;
 mod admin_http;
 mod answer_budget;
 mod auth;
+mod batch;
 mod call_meter;
 mod cluster;
 mod convert;
@@ -28,15 +29,18 @@ pub mod errors;
 pub mod frontend;
 mod gateway;
 mod health;
+mod history;
 mod kv;
 mod large_range;
 mod lease;
 mod lock;
 mod lock_service;
 mod maintenance;
+mod message_reader;
 pub mod metrics;
 mod namespaces;
 mod outcome;
+mod page_limit;
 mod per_key;
 mod private_metrics;
 mod read_levels;
@@ -66,7 +70,7 @@ pub(crate) use large_range::LargeRange;
 pub use namespaces::{EtcdNamespaces, NAMESPACE_HEADER, PortFrontend};
 pub use request_headers::refuse_unknown_header;
 pub use split_txn::SPLIT_TXN_OPS_MAX;
-pub(crate) use watch::serve_watch;
+pub(crate) use watch::{serve_watch, wants_revision_info};
 
 use crate::metrics::Metrics;
 use answer_budget::{ANSWER_BUDGET, Reservation};
@@ -115,6 +119,19 @@ impl Default for EtcdLimits {
             lease_ttl_min_s: 2,
             range_chunk_bytes: 512 << 10,
         }
+    }
+}
+
+impl EtcdLimits {
+    /// The largest message accepted from a client.
+    fn message_bytes_max(&self) -> usize {
+        self.request_bytes_max + self.request_overhead_bytes
+    }
+
+    /// The timeout of a request with these headers.
+    fn timeout(&self, headers: &HeaderMap) -> Duration {
+        let client_timeout = find_header(headers, "grpc-timeout").and_then(|value| concur_kv_grpc::parse_timeout(value.as_bytes()));
+        client_timeout.unwrap_or(Duration::MAX).min(self.request_timeout)
     }
 }
 
@@ -200,7 +217,7 @@ impl Etcd {
 
     /// The largest message accepted from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
-        self.limits.request_bytes_max + self.limits.request_overhead_bytes
+        self.limits.message_bytes_max()
     }
 
     /// The queue in which this namespace's writes [keep their order](concur_http::scheduling::admit_in_order).
@@ -282,7 +299,9 @@ impl Etcd {
         let footprint = || match &*query {
             Query::Range(range) => range.footprint(),
             Query::Txn(txn) => txn.footprint(),
-            Query::Revalidate { .. } => concur_kv::footprint(&Command::Read((*query).clone()), concur_kv::Ordering::Total),
+            Query::Revalidate { .. } | Query::History(_) => {
+                concur_kv::footprint(&Command::Read((*query).clone()), concur_kv::Ordering::Total)
+            }
             _ => full_read_footprint(),
         };
 
@@ -342,8 +361,7 @@ impl Etcd {
     }
 
     fn timeout(&self, headers: &HeaderMap) -> Duration {
-        let client_timeout = find_header(headers, "grpc-timeout").and_then(|value| concur_kv_grpc::parse_timeout(value.as_bytes()));
-        client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_timeout)
+        self.limits.timeout(headers)
     }
 }
 

@@ -3,6 +3,7 @@
 //! On a client listener, the metadata or header `concur-namespace` selects the namespace, and the default is the primary one. A namespace's
 //! own port serves only that namespace ([`PortFrontend`]). Each namespace gets its frontend at its first request, and loses it with its group.
 
+use crate::batch::{BATCH_PATH, BatchService};
 use crate::frontend::{EtcdFrontend, handle_reflection, is_reflection_path};
 use crate::health::HealthService;
 use crate::metrics::Metrics;
@@ -11,6 +12,8 @@ use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, refus
 use bytes::Bytes;
 use concur_access::{AccessControl, NamespaceCache};
 use concur_base::ErrorCause;
+use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
+use concur_http::scheduling::is_overdue;
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
 };
@@ -19,6 +22,7 @@ use concur_kv_service::StoreHandle;
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
 use concur_proto::cause::CauseMetadata;
+use concur_proto::concur::batch::v1::batches_server::BatchesServer;
 use concur_proto::grpc::health::v1::health_server::HealthServer;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
@@ -29,6 +33,7 @@ use std::task::{Context, Poll};
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
 
 /// The metadata or header that selects a namespace.
@@ -74,7 +79,29 @@ impl EtcdNamespaces {
     }
 
     /// Handles any request to a client listener.
-    pub fn route(&self, request: Request<Body>) -> ResponseFuture {
+    pub fn route(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
+        if !is_batch(&request) {
+            return self.route_to_namespace(request);
+        }
+        if is_grpc(&request) {
+            return self.serve_batch(request.map(|body| Body::new(self.request_budget.wrap_body(body))));
+        }
+
+        let namespaces = self.clone();
+        let bytes_max = self.limits.message_bytes_max() * 2;
+        gateway::with_rules(&self.rules, request, |request| {
+            gateway::handle_request(request, self.request_budget.clone(), bytes_max, move |call| namespaces.serve_batch(call))
+        })
+    }
+
+    fn serve_batch(self: &Arc<Self>, request: Request<Body>) -> ResponseFuture {
+        let namespaces = self.clone();
+        let service = BatchService { limits: self.limits.clone(), route: Box::new(move |call| namespaces.route_to_namespace(call)) };
+        let mut server = BatchesServer::new(service).max_decoding_message_size(self.limits.message_bytes_max()).accept_compressed(Gzip);
+        server.call(request)
+    }
+
+    fn route_to_namespace(&self, request: Request<Body>) -> ResponseFuture {
         match self.select(request.headers()) {
             Ok(frontend) => frontend.route(request),
             Err(_) if is_node_health_check(&request) => {
@@ -119,7 +146,15 @@ impl EtcdNamespaces {
     }
 
     /// Like [`route`](Self::route), with the fast path for frequent calls.
-    pub fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'static>> {
+    pub fn start_call(self: &Arc<Self>, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'static>> {
+        if is_batch(&request) {
+            if is_grpc(&request) && is_overdue(self.limits.timeout(request.headers())) {
+                responder.send_error(not_applied(overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS)));
+            } else {
+                responder.spawn(self.route(request.map(Body::new)));
+            }
+            return None;
+        }
         match self.select(request.headers()) {
             Ok(frontend) => unary::start_call(frontend, request, responder),
             Err(_) => {
@@ -286,6 +321,11 @@ impl Service<Request<Incoming>> for PortFrontend {
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
         self.refusal(&request).unwrap_or_else(|| self.0.route(request.map(Body::new)))
     }
+}
+
+fn is_batch<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    if path == BATCH_PATH { is_grpc(request) } else { matches!(path, "/v3/concur/batch" | "/v3beta/concur/batch") && !is_grpc(request) }
 }
 
 fn is_node_health_check<B>(request: &Request<B>) -> bool {

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 /// Whether the call at this path takes effect in one step.
 pub(crate) fn is_atomic_call(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/") || path.starts_with("/etcdserverpb.Lease/")
+    path.starts_with("/etcdserverpb.KV/") || path.starts_with("/etcdserverpb.Lease/") || path.starts_with("/concur.history.v1.Histories/")
 }
 
 /// Marks the error of an atomic call, if it is a rejection.

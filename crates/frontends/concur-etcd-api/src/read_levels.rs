@@ -31,9 +31,9 @@ use std::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
 
-const LEVEL_HEADER: &str = "concur-level";
-const TOKEN_HEADER: &str = "concur-token";
-const REVALIDATE_HEADER: &str = "concur-revalidate";
+pub(crate) const LEVEL_HEADER: &str = "concur-level";
+pub(crate) const TOKEN_HEADER: &str = "concur-token";
+pub(crate) const REVALIDATE_HEADER: &str = "concur-revalidate";
 const HISTORY_HEADER: &str = "concur-history";
 const LOCAL_READS_HEADER: &str = "concur-local-reads";
 

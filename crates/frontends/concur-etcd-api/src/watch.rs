@@ -5,12 +5,12 @@
 //! ends when the client disconnects or the hub ends it.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use concur_proto::concur::history::v1 as history_pb;
 use concur_proto::etcdserverpb::watch_create_request::FilterType;
 use concur_proto::etcdserverpb::watch_request::RequestUnion;
 use concur_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest as PbRequest, WatchResponse};
-use concur_proto::mvccpb;
 use concur_proto::mvccpb::event::EventType;
-use http::Request as HttpRequest;
+use http::{HeaderMap, Request as HttpRequest};
 use prost::Message;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,7 +20,7 @@ use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompre
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Etcd, Identity, check_client_version, errors, key_value, rejection_status, requires_leader};
+use super::{Etcd, Identity, check_client_version, errors, find_header, history, key_value, rejection_status, requires_leader};
 use crate::call_meter::API;
 use crate::metrics::{Call, CountedStream};
 use concur_http::ResponseFuture;
@@ -37,6 +37,13 @@ const RESPONSES_MAX: usize = 256;
 
 /// The maximum total size of the responses queued for one stream.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+const REVISION_INFO_HEADER: &str = "concur-optional-revision-info";
+
+/// Whether a stream's events have their time, author and transaction.
+pub(crate) fn wants_revision_info(headers: &HeaderMap) -> bool {
+    find_header(headers, REVISION_INFO_HEADER).is_some_and(|value| value == "true")
+}
 
 /// Serves one watch stream.
 pub(crate) fn serve_watch(etcd: Etcd, request: HttpRequest<Body>) -> ResponseFuture {
@@ -76,7 +83,9 @@ impl Etcd {
         let open_request = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };
         self.store.send_watch_request(open_request).await.map_err(rejection_status)?;
         let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
-        tokio::spawn(request_task(self.clone().read_requests(stream, credentials, request.into_inner(), receiver.backlog())));
+        let revision_info = wants_revision_info(request.metadata().as_ref());
+        let reader = self.clone().read_requests(stream, credentials, revision_info, request.into_inner(), receiver.backlog());
+        tokio::spawn(request_task(reader));
         mark_bulk();
         Ok(Response::new(WatchResponseStream(receiver)))
     }
@@ -86,7 +95,14 @@ impl Etcd {
         Ok(self.reauthenticate(Call::Watch, credentials).await?.account)
     }
 
-    async fn read_requests(self, stream: StreamId, credentials: Credentials, mut requests: Streaming<PbRequest>, mut backlog: Backlog) {
+    async fn read_requests(
+        self,
+        stream: StreamId,
+        credentials: Credentials,
+        revision_info: bool,
+        mut requests: Streaming<PbRequest>,
+        mut backlog: Backlog,
+    ) {
         loop {
             // Apply backpressure until the client has read its responses.
             if backlog.wait_for(|has_backlog| !has_backlog).await.is_err() {
@@ -108,7 +124,7 @@ impl Etcd {
             };
             let action = match request.request_union {
                 Some(RequestUnion::CreateRequest(create_request)) => match self.admit_watch(&credentials, &create_request).await {
-                    Ok(account) => WatchAction::Create(to_watch_spec(create_request, account)),
+                    Ok(account) => WatchAction::Create(WatchSpec { revision_info, ..to_watch_spec(create_request, account) }),
                     Err(status) => WatchAction::Create(WatchSpec {
                         auth_error: Some(errors::format_cancel_reason(&status)),
                         ..to_watch_spec(create_request, Account::Nobody)
@@ -137,6 +153,7 @@ fn to_watch_spec(create_request: WatchCreateRequest, account: Account) -> WatchS
         prev_kv: create_request.prev_kv,
         fragment: create_request.fragment,
         progress_notify: create_request.progress_notify,
+        revision_info: false,
         meter: Some(Box::new(WatchMeter::new(API, concur_access::user_name(&account)))),
         account,
         auth_error: None,
@@ -180,11 +197,15 @@ fn response_head(identity: Identity, response: &watch::Response) -> WatchRespons
     }
 }
 
-/// Encodes a change as the `events` field of a response.
+/// Encodes a change as the `events` field of a response. Without the revision's info, the bytes are those of etcd's event.
 fn encode_event(change: &Change) -> Bytes {
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
-    let event =
-        mvccpb::Event { r#type: kind as i32, kv: Some(key_value(change.key_value())), prev_kv: change.previous().cloned().map(key_value) };
+    let event = history_pb::Event {
+        r#type: kind as i32,
+        kv: Some(key_value(change.key_value())),
+        prev_kv: change.previous().cloned().map(key_value),
+        revision_info: change.revision_info().map(|info| history::revision_info(info)),
+    };
     let mut out = BytesMut::with_capacity(event.encoded_len() + 8);
     const FIELD: u32 = 11;
     prost::encoding::message::encode(FIELD, &event, &mut out);
@@ -247,7 +268,7 @@ mod tests {
         let mut kv = Kv::new(Config::default());
         kv.execute(&Command::Put(Put { key: "k".into(), value: "v".into(), ..Put::default() }), 0);
         let history: Vec<_> = kv.history(Revision(2), Revision(2)).expect("revision 2 is in the history").collect();
-        let changes: Vec<_> = history[0].records.iter().map(|record| Change::new(record, None)).collect();
+        let changes: Vec<_> = history[0].records.iter().map(|record| Change::new(record, None, None)).collect();
         let kind = ResponseKind::Changes { changes: [&changes[..], &changes[..]].concat(), has_more_fragments: true };
         let response = watch::Response { watch_id: 3, revision: Revision(9), term: 5, kind };
         let identity = Identity { cluster: 1, member: 2 };

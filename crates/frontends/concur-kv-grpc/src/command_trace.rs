@@ -75,6 +75,9 @@ fn describe_command(record: &mut RequestRecord, command: &Command, reply: Option
         }
         Command::Read(Query::Range(range)) => record.add_operation("range", &range.key, &range.range_end),
         Command::Read(Query::Revalidate { key, range_end, .. }) => record.add_operation("range", key, range_end),
+        Command::Read(Query::History(history)) if !history.is_lookup() => {
+            record.add_operation("history", &history.key, &history.range_end);
+        }
         Command::Txn(txn) | Command::Read(Query::Txn(txn)) => describe_txn(record, txn, txn_reply),
         Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id } => record.lease = id.0.cast_unsigned(),
         // An erasure's keys must not reach a subscriber's files.
@@ -85,9 +88,14 @@ fn describe_command(record: &mut RequestRecord, command: &Command, reply: Option
         Some(Reply::Put(reply)) => reply.revision,
         Some(Reply::DeleteRange(reply)) => reply.revision,
         Some(Reply::Read(Answer::Range(answer))) => answer.revision,
+        Some(Reply::Read(Answer::History(page))) => page.revision,
         Some(Reply::Txn(reply) | Reply::Read(Answer::Txn(reply))) => reply.revision,
         Some(Reply::Done { revision } | Reply::LeaseGranted { revision, .. }) => *revision,
         Some(Reply::Refused(error) | Reply::Read(Answer::Refused(error))) => {
+            record.outcome = Outcome::failed(Code::from(error.grpc_code()));
+            return;
+        }
+        Some(Reply::Read(Answer::HistoryRefused(error))) => {
             record.outcome = Outcome::failed(Code::from(error.grpc_code()));
             return;
         }

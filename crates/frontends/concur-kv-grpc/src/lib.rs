@@ -35,6 +35,8 @@ pub use range_reader::RangeReader;
 pub use response_limit::ResponseLimit;
 pub use revocable_call::guard_call;
 pub use routing::{absence_status, locate_response, not_hosted_status, planned_members_message, primary_redirection, redirection};
-pub use status::{auth_status, erasure_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};
+pub use status::{
+    auth_status, erasure_status, history_error_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status,
+};
 pub use transaction_duties::maintain_transactions;
 pub use transactions::{TransactionStore, cross_error_status};

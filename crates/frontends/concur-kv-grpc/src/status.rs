@@ -2,9 +2,10 @@
 //!
 //! Client libraries match on the exact code and text, so both are part of every API that returns them.
 
+use crate::metadata::not_applied;
 use concur_base::ErrorCause;
 use concur_http::overload::{OverloadCause, PUSHBACK_HEADER, TOO_MANY_REQUESTS, overload_status};
-use concur_kv::{KvError, Oversized};
+use concur_kv::{HistoryError, KvError, Oversized};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::auth::AuthError;
 use concur_kv_service::erasure::ErasureError;
@@ -59,6 +60,11 @@ pub async fn paced(status: Status, deadline: Instant) -> Status {
 pub fn kv_error_status(error: KvError) -> Status {
     let cause = concur_kv_api::error::cause_of_store_error(error);
     cause.attach(Status::new(Code::from(error.grpc_code()), error.text()))
+}
+
+/// The status for a query of the history that the store cannot answer.
+pub fn history_error_status(error: HistoryError) -> Status {
+    not_applied(error.cause().attach(Status::new(Code::from(error.grpc_code()), format!("concur: {error}"))))
 }
 
 /// The status for a response above the size limit. Clients do not retry this code, which matters if the write was applied.

@@ -81,7 +81,7 @@ impl TransactionStore {
         }
 
         if let CrossCommand::Prepare { id, part, .. } | CrossCommand::PrepareGuarded { id, part, .. } = command
-            && matches!(account, Account::User { .. })
+            && account.user_name().is_some()
             && part.is_read_only()
         {
             self.check_readers_home(directory, account.clone(), part.clone(), id.home).await?;
@@ -155,6 +155,7 @@ impl TransactionStore {
         let is_new =
             command.needs_snapshot_level() || matches!(command, CrossCommand::AdvanceFence { state: Some(FenceState::Moved(_)), .. });
         let (needed, subject) = match is_new {
+            _ if command.needs_history_level() => (concur_kv::HISTORY_LEVEL, "a guard against later changes"),
             _ if command.needs_large_part_level() => {
                 (LARGE_PART_LEVEL, "a part with a TTL, or with more than 128 conditions or operations,")
             }

@@ -92,6 +92,8 @@ const LEVEL_HEADER: &str = "concur-level";
 
 /// How long a node tries to catch up before it sends a snapshot of its current state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request for a snapshot waits for earlier ones. A backup asks for several small namespaces at once.
+const SNAPSHOT_TURN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {
@@ -180,7 +182,8 @@ concur_kv_grpc::grpc_service!(
             let status = handle.status().await.map_err(rejection_status)?;
             let busy_status =
                 || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
-            let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
+            let turn = tokio::time::timeout(SNAPSHOT_TURN_TIMEOUT, self.shared.snapshot_permits.clone().acquire_owned()).await;
+            let permit = turn.ok().and_then(Result::ok).ok_or_else(busy_status)?;
             // A backup in an outage asks for each namespace in turn.
             let timeout = if self.shared.directory.is_cut_off(&status) { CATCH_UP_TIMEOUT / 10 } else { CATCH_UP_TIMEOUT };
             let source = match metadata.get(concur_proto::metadata::CUT) {

@@ -100,6 +100,7 @@ fn etcd_call_name(command: &Command) -> Option<&'static str> {
     Some(match command {
         Command::Read(Query::Range(_) | Query::Revalidate { .. }) => "range",
         Command::Read(Query::Txn(_)) => "txn",
+        Command::Read(Query::History(_)) => "history",
         Command::Compact { .. } => "compact",
         Command::LeaseGrant { .. } => "lease_grant",
         Command::LeaseRevoke { .. } => "lease_revoke",

@@ -11,7 +11,7 @@ use crate::summaries::API;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
 use concur_access::Interruption;
-use concur_base::{ErrorCause, GroupId, Level, ReadToken};
+use concur_base::{ErrorCause, GroupId, Level, ReadToken, Wire};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_grpc::{denial_status, kv_error_status};
 use concur_kv_service::auth::Credentials;
@@ -142,8 +142,17 @@ impl WatchSession {
         concur_kv_grpc::check_shard(&self.frontend.shared.access.namespaces, &group, |shard| shard.check_range(&key, &range_end))?;
         let meter = Some(Box::new(WatchMeter::new(API, concur_access::user_name(&account))));
         // A stopping node's last progress notification lets an idle watch resume after a recent compaction.
-        let request =
-            WatchSpec { key, range_end, start_revision, prev_kv: previous, progress_notify: true, account, meter, ..WatchSpec::default() };
+        let request = WatchSpec {
+            key,
+            range_end,
+            start_revision,
+            prev_kv: previous,
+            progress_notify: true,
+            revision_info: true,
+            account,
+            meter,
+            ..WatchSpec::default()
+        };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
         self.spawn_watch(id, group.clone(), interruption, forward_events(id, group.id, subscription, self.replies.clone()));
@@ -263,6 +272,7 @@ async fn forward_events(id: u64, group: GroupId, mut subscription: Subscription,
 
 fn event_to_proto(change: KeyChange) -> pb::WatchEvent {
     let kind = if change.value.is_some() { pb::watch_event::Kind::Put } else { pb::watch_event::Kind::Delete };
-    let KeyChange { key, value, revision, previous, is_previous_compacted } = change;
-    pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous, is_previous_compacted }
+    let KeyChange { key, value, revision, previous, is_previous_compacted, revision_info } = change;
+    let revision_info = revision_info.map(|info| info.to_bytes()).unwrap_or_default();
+    pb::WatchEvent { kind: kind as i32, key, value: value.unwrap_or_default(), revision, previous, is_previous_compacted, revision_info }
 }

@@ -10,8 +10,8 @@ use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
 use concur_base::Level;
 use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path, refuse_unknown_header};
 use concur_http::{
-    CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
-    client_limits,
+    CallFuture, ClientThreads, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture,
+    ServeLimits, client_limits,
 };
 use concur_kv_grpc::maintain_transactions;
 use concur_kv_service::auth::Authenticator;
@@ -51,6 +51,8 @@ pub struct ClientFrontend {
     pub region_catalog: RegionCatalog,
     /// Shares the access rules with the frontend for ZooKeeper's clients.
     pub tree_logins: Arc<TreeLogins>,
+    /// The threads of the client connections, which the frontend for ZooKeeper's clients shares.
+    pub threads: Arc<ClientThreads>,
     authenticator: Arc<Authenticator>,
     rules: HttpRules,
     limits: ServeLimits,
@@ -62,7 +64,7 @@ impl ClientFrontend {
     ///
     /// # Errors
     ///
-    /// Fails if the authentication options are malformed, or name a key that cannot be read.
+    /// Fails if the authentication options are malformed, or name a key that cannot be read, or if the client threads cannot start.
     pub fn new(options: &FrontendOptions, client_listeners: Listeners, admin_listeners: Listeners) -> Result<Self, NodeError> {
         let authenticator =
             Authenticator::new(&options.auth).map_err(|error| AuthSetupError::from(Box::<dyn Error + Send + Sync>::from(error)))?;
@@ -76,6 +78,7 @@ impl ClientFrontend {
             private_metrics: options.private_metrics,
             strategies: options.strategies,
             region_catalog: RegionCatalog { jurisdictions: catalog_jurisdictions, canonical_name: concur_regions::canonical_name },
+            threads: ClientThreads::start(options.limits.threads).map_err(io("cannot start the client threads"))?,
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
             limits: options.limits.clone(),
@@ -162,7 +165,7 @@ impl Frontend for ClientFrontend {
             return Ok(());
         }
 
-        let dispatch = Dispatch::for_clients(router.clone(), self.limits.threads).map_err(io("cannot start the client threads"))?;
+        let dispatch = Dispatch::for_clients(router.clone(), self.threads);
         // A slow write may need the whole time. The node exits sooner if only idle connections remain.
         let limits = client_limits(&self.limits, config.shutdown_timeout);
         let hosts = self.client_listeners.hosts();

@@ -10,7 +10,7 @@ use concur_base::{Epoch, GroupId, Reader, Wire};
 use concur_client::kv::{Command, DeleteRange, LeaseId, Op, Put, Query, RangeQuery, Revision, Txn};
 use concur_directory::AdminRequest;
 use concur_kv::cross_txn::{CrossCommand, StoreId};
-use concur_kv::{Account, AuthCommand};
+use concur_kv::{Account, AuthCommand, HistoryQuery};
 use concur_tree::native::encode_request;
 use concur_tree::{Operation, Read, Write};
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
@@ -114,7 +114,9 @@ fn payloads() -> BTreeMap<String, (&'static str, Bytes)> {
         Command::Erase { key: "k1".into(), range_end: Bytes::new() },
     ]);
     let revalidation = Query::Revalidate { key: "k".into(), range_end: Bytes::new(), revision: Revision(1) };
-    let mut queries = variants([Query::As { asker: Account::Node, query: read.clone().into() }, read, revalidation, Query::Txn(txn)]);
+    let history = Query::History(Box::new(HistoryQuery { key: "k".into(), ..HistoryQuery::default() }));
+    let mut queries =
+        variants([Query::As { asker: Account::Node, query: read.clone().into() }, read, revalidation, history, Query::Txn(txn)]);
     let login = AuthCommand::from_bytes(&variants::<AuthCommand>([])["Authenticate"]).unwrap();
     commands.insert("Authenticate".into(), Command::Auth(login).to_bytes());
     for (name, command) in variants::<CrossCommand>([]) {

@@ -73,6 +73,7 @@ async fn every_route_has_one_record_or_an_exemption() {
         let json = match name.as_str() {
             "Watch.Watch" => r#"{"create_request": {"key": "aw=="}}"#,
             "Concur.Watch" => r#"{"create": {"key": "aw=="}}"#,
+            "Batches.Run" => r#"{"requests": [{"range": {"key": "aw=="}}], "calls": [{}]}"#,
             // Without these, the calls would wait.
             "Lock.Lock" | "Election.Campaign" => r#"{"lease": 9}"#,
             "Election.Observe" => r#"{"name": "aw=="}"#,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use concur_base::Wire;
 use concur_client::kv::{Answer, Reply};
 use concur_kv::cross_txn::CrossReply;
+use concur_proto::concur::batch::v1::{BatchResponse, call_result::Outcome};
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::{pipeline_reply::Event, pipeline_request::Action};
 use concur_proto::etcdserverpb::WatchResponse;
@@ -172,7 +173,7 @@ impl Route {
         if head.status.is_success() { Ok(buffer) } else { Err(String::from_utf8_lossy(&buffer).into()) }
     }
 
-    /// Watches and state machines report their errors in a successful response.
+    /// Watches, batches and state machines report their errors in a successful response.
     fn embedded_error(&self, message: &[u8], is_tree: bool) -> Option<String> {
         let reply = match self.path.as_str() {
             // The reply follows an empty message and its own prefix.
@@ -191,6 +192,11 @@ impl Route {
                 let response = WatchResponse::decode(message).unwrap();
                 return response.canceled.then_some(response.cancel_reason);
             }
+            "/concur.batch.v1.Batches/Run" => {
+                let Some(Outcome::Error(error)) = BatchResponse::decode(message).unwrap().results.pop()?.outcome else { return None };
+                return Some(error.message);
+            }
+            "/v3/concur/batch" => return Some(concur_testkit::text(message)).filter(|text| text.contains(r#""error":"#)),
             "/v3/watch" => return Some(concur_testkit::text(message)).filter(|text| text.contains("canceled")),
             _ => return None,
         };

@@ -15,6 +15,16 @@ pub(super) struct Route {
     pub(super) is_server_streaming: bool,
 }
 
+impl Route {
+    /// Lets a watch's events show their revision's info, for which etcd's messages have no field.
+    pub(super) fn extend_watch_events(&mut self) {
+        let extended = self.output.parent_pool().get_message_by_name("concur.history.v1.WatchResponse");
+        if let Some(extended) = extended.filter(|_| self.output.full_name() == "etcdserverpb.WatchResponse") {
+            self.output = extended;
+        }
+    }
+}
+
 /// The names of the gRPC service and method for a gateway path.
 pub(crate) fn find_method(path: &str) -> Option<(&'static str, &'static str)> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
@@ -43,6 +53,8 @@ const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const LOCKS: &str = "concur.lock.v1.Locks";
 const TRANSACTIONS: &str = "concur.txn.v1.Transactions";
+const BATCHES: &str = "concur.batch.v1.Batches";
+const HISTORIES: &str = "concur.history.v1.Histories";
 const ADMIN: &str = "concur.admin.v1.Admin";
 const ELECTION: &str = "v3electionpb.Election";
 
@@ -100,6 +112,8 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("election/leader", ELECTION, "Leader"),
     ("election/observe", ELECTION, "Observe"),
     ("election/resign", ELECTION, "Resign"),
+    ("concur/history", HISTORIES, "History"),
+    ("concur/batch", BATCHES, "Run"),
     ("concur/locks/session/open", LOCKS, "OpenSession"),
     ("concur/locks/session/keepalive", LOCKS, "KeepAlive"),
     ("concur/locks/session/close", LOCKS, "CloseSession"),
@@ -200,7 +214,8 @@ mod tests {
             assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
         let routed_methods: BTreeSet<String> = GATEWAY_PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
-        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, TRANSACTIONS, ADMIN, ELECTION, "etcdserverpb.Watch"];
+        let services =
+            [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, TRANSACTIONS, BATCHES, HISTORIES, ADMIN, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {

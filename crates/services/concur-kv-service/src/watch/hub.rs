@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use concur_kv::{Kv, KvError, Record, Revision};
+use concur_kv::{Account, Kv, KvError, Record, Revision};
 use concur_node::requests::{Outcome, RequestLog, WATCH_REPORT_INTERVAL, WatchMeter};
 
+use super::change_cache::{ChangeBuilder, ChangeCache, RevisionDetail};
 use super::index::{WatchedRange, WatcherIndex};
 use super::response::{Change, CreateError, NO_WATCH, Response, ResponseKind, StreamEndReason};
 use super::{ResponseSender, StreamId, WatchAction, WatchRequest, WatchSpec, WatchStats};
@@ -126,33 +127,13 @@ struct Watcher {
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
+    /// The user, if the watcher gets the time and the author of each change.
+    info_recipient: Option<Box<Account>>,
     /// The first unsent revision. For a watcher that has caught up, it is meaningful only if it is in the future.
     next_revision: Revision,
     /// When the watcher was first seen idle; `None` if events were sent since the last check.
     idle_since: Option<Instant>,
     meter: Option<Box<WatchMeter>>,
-}
-
-/// Builds a change at most once with its previous value and once without.
-struct ChangeCache<'a> {
-    record: &'a Record,
-    without_previous: Option<Arc<Change>>,
-    with_previous: Option<Arc<Change>>,
-}
-
-impl<'a> ChangeCache<'a> {
-    fn new(record: &'a Record) -> Self {
-        Self { record, without_previous: None, with_previous: None }
-    }
-
-    fn get(&mut self, kv: &Kv, with_previous: bool) -> Arc<Change> {
-        let record = self.record;
-        if with_previous {
-            self.with_previous.get_or_insert_with(|| Change::new(record, kv.previous(record))).clone()
-        } else {
-            self.without_previous.get_or_insert_with(|| Change::new(record, None)).clone()
-        }
-    }
 }
 
 impl Stream {
@@ -174,6 +155,16 @@ impl Watcher {
     /// The size of the previous values that these changes would carry.
     fn previous_bytes<'r>(&self, kv: &Kv, records: impl Iterator<Item = &'r Record>) -> usize {
         if self.prev_kv { records.map(|record| kv.previous_bytes(record)).sum() } else { 0 }
+    }
+
+    /// The permission to see names is checked for each delivery, so that it ends with the user's role.
+    fn change_builder<'k>(&self, kv: &'k Kv) -> ChangeBuilder<'k> {
+        let detail = match &self.info_recipient {
+            None => RevisionDetail::None,
+            Some(account) if kv.auth().may_see_authors(account) => RevisionDetail::Full,
+            Some(_) => RevisionDetail::WithoutName,
+        };
+        ChangeBuilder::new(kv, self.prev_kv, detail)
     }
 
     fn accepts_change(&self, record: &Record) -> bool {
@@ -351,8 +342,21 @@ impl WatchHub {
         state.watchers_by_id.insert(id, key);
         let next_revision = if spec.start_revision == 0 { self.revision.next() } else { Revision(spec.start_revision) };
         let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, meter, .. } = spec;
-        let watcher =
-            Watcher { stream, id, range, no_put, no_delete, prev_kv, fragment, progress_notify, next_revision, idle_since: None, meter };
+        let info_recipient = spec.revision_info.then(|| Box::new(spec.account));
+        let watcher = Watcher {
+            stream,
+            id,
+            range,
+            no_put,
+            no_delete,
+            prev_kv,
+            fragment,
+            progress_notify,
+            info_recipient,
+            next_revision,
+            idle_since: None,
+            meter,
+        };
         self.stats.watchers.add(1);
         self.key_bytes += watcher.range.size_bytes();
         if next_revision > self.revision {
@@ -490,7 +494,8 @@ impl WatchHub {
                 self.runnable_watchers.insert(key);
                 Some(changes[first].record.revision())
             } else {
-                let selected_changes = matching_changes.into_iter().map(|position| changes[position].get(kv, watcher.prev_kv)).collect();
+                let mut builder = watcher.change_builder(kv);
+                let selected_changes = matching_changes.into_iter().map(|position| changes[position].get(&mut builder)).collect();
                 send_events(state, watcher, &header, selected_changes, &self.limits, &self.stats)
             };
             if let Some(next_revision) = first_unsent_revision {
@@ -555,6 +560,7 @@ impl WatchHub {
         let (mut examined_count, mut bytes, mut selected_changes) = (0, 0, Vec::new());
         let mut next_revision = self.revision.next();
         let Ok(history) = kv.changes_between(watcher.next_revision, self.revision) else { return 1 };
+        let mut builder = watcher.change_builder(kv);
         for (revision, records) in history {
             if examined_count >= changes_max || bytes >= self.limits.response_bytes {
                 next_revision = revision;
@@ -575,7 +581,7 @@ impl WatchHub {
                 break;
             }
             for record in matching_changes {
-                let change = ChangeCache::new(record).get(kv, watcher.prev_kv);
+                let change = builder.build(record);
                 bytes += change.size_bytes();
                 selected_changes.push(change);
             }

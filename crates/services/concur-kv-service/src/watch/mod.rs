@@ -6,13 +6,14 @@
 //!
 //! The hub never blocks. A watcher whose queue is full becomes *lagging*: it leaves the index and is served from the store's history in
 //! slices once there is capacity. A watcher created at a past revision starts as lagging. It returns to the index when it has caught up. A
-//! watcher that lags behind the compacted revision is cancelled with that revision.
+//! watcher that lags behind a compaction or an erasure is cancelled with the oldest revision that it could watch.
 //!
 //! Ids and the order of responses follow etcd: `created` precedes events, all events of one revision are in one response unless the watcher
 //! accepts fragments, and a progress response is sent only after all earlier events.
 //!
 //! The hub stores no events and performs no I/O; time is an argument of [`WatchHub::tick`].
 
+mod change_cache;
 pub(crate) mod hub;
 mod index;
 mod queue;
@@ -124,6 +125,8 @@ pub struct WatchSpec {
     pub fragment: bool,
     /// Whether to send progress notifications while the watch is idle.
     pub progress_notify: bool,
+    /// Include the time, the author and the transaction in each event. Only a user who may see names gets the author's.
+    pub revision_info: bool,
     /// The user. As in etcd, permissions are checked only when the watch begins.
     pub account: Account,
     /// Why authentication failed, if it did.

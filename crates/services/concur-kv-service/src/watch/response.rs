@@ -1,7 +1,7 @@
 //! The responses on watch streams. All recipients of a change share one copy of it, and of the frontend's encoding.
 
 use bytes::Bytes;
-use concur_kv::{KeyValue, KvError, Record, Revision};
+use concur_kv::{KeyValue, KvError, Record, Revision, RevisionInfo};
 use std::sync::{Arc, OnceLock};
 
 /// The watch id of a response that applies to no watch, or to all watches of a stream.
@@ -9,19 +9,22 @@ pub const NO_WATCH: i64 = -1;
 
 /// The approximate size of a response without its changes.
 const HEADER_BYTES: usize = 32;
+/// The approximate size of a revision's info with a transaction's id, but without a name.
+const REVISION_INFO_BYTES: usize = 96;
 
 /// A change of one key.
 #[derive(Debug)]
 pub struct Change {
     record: Record,
     previous: Option<KeyValue>,
+    revision_info: Option<Arc<RevisionInfo>>,
     encoded: OnceLock<Bytes>,
 }
 
 impl Change {
-    /// Creates a change, with the previous version if a watcher requested it.
-    pub fn new(record: &Record, previous: Option<KeyValue>) -> Arc<Self> {
-        Arc::new(Self { record: record.clone(), previous, encoded: OnceLock::new() })
+    /// Creates a change, with the previous version and the revision's info if a watcher requested them.
+    pub fn new(record: &Record, previous: Option<KeyValue>, revision_info: Option<Arc<RevisionInfo>>) -> Arc<Self> {
+        Arc::new(Self { record: record.clone(), previous, revision_info, encoded: OnceLock::new() })
     }
 
     /// Whether the key was deleted.
@@ -49,6 +52,11 @@ impl Change {
         self.previous.as_ref()
     }
 
+    /// The time, the author and the transaction of the change, if they were requested and are known.
+    pub fn revision_info(&self) -> Option<&Arc<RevisionInfo>> {
+        self.revision_info.as_ref()
+    }
+
     /// Returns the shared encoding of the change, which the first caller computes.
     pub fn encoded(&self, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
         self.encoded.get_or_init(|| encode(self))
@@ -56,7 +64,9 @@ impl Change {
 
     /// The approximate size in bytes.
     pub(super) fn size_bytes(&self) -> usize {
-        self.record.as_ref().len() + self.previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len()) + HEADER_BYTES
+        let previous_bytes = self.previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
+        let info_bytes = self.revision_info.as_ref().map_or(0, |info| REVISION_INFO_BYTES + info.author.name().map_or(0, str::len));
+        self.record.as_ref().len() + previous_bytes + info_bytes + HEADER_BYTES
     }
 }
 

@@ -3,8 +3,9 @@
 use super::{Change, CreateError, Response, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
 use crate::handle::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
-use concur_kv::KvError;
+use concur_kv::{KvError, RevisionInfo};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio_stream::{Stream, StreamExt};
@@ -26,6 +27,8 @@ pub struct KeyChange {
     pub previous: Bytes,
     /// Whether the previous value was requested and existed, but has been compacted.
     pub is_previous_compacted: bool,
+    /// The time, the author and the transaction, if they were requested and are known.
+    pub revision_info: Option<Arc<RevisionInfo>>,
 }
 
 /// One response of a watch.
@@ -121,6 +124,7 @@ fn to_key_change(change: &Change, wants_previous: bool) -> KeyChange {
         revision: revision_to_u64(kv.mod_revision.0),
         previous: change.previous().map(|kv| kv.value.clone()).unwrap_or_default(),
         is_previous_compacted: wants_previous && change.previous().is_none() && !change.is_create(),
+        revision_info: change.revision_info().cloned(),
     }
 }
 
