@@ -3,7 +3,7 @@
 //! The account is encoded in front of the unchanged command or query, so a frontend can add it without decoding the request. A command that
 //! already has an account is rejected.
 
-use super::Account;
+use super::{Account, ROOT};
 use crate::command::{Command, FORMAT_AUTH, Query};
 use bytes::Bytes;
 use concur_base::Wire;
@@ -13,6 +13,17 @@ use concur_base::wire::encode_to_bytes;
 pub(crate) const COMMAND_ACCOUNT_TAG: u8 = 15;
 /// The tag of a query with an account.
 pub(crate) const QUERY_ACCOUNT_TAG: u8 = 12;
+
+impl Account {
+    /// The user whose permissions the account has. That is `root` for an operator.
+    pub fn user_name(&self) -> Option<&str> {
+        match self {
+            Self::User { name, .. } => Some(name),
+            Self::Operator { .. } => Some(ROOT),
+            Self::Nobody | Self::Node => None,
+        }
+    }
+}
 
 impl Command {
     /// Marks the command as proposed by the node itself.

@@ -36,6 +36,18 @@ pub enum Account {
         /// The auth revision at which the user's token was validated.
         revision: AuthRevision,
     },
+    /// An `admin` operator of the cluster, who acts as the user `root` under its own name. It needs [`Account::OPERATOR_LEVEL`].
+    Operator {
+        /// The operator's name.
+        name: String,
+        /// The auth revision at which the operator was admitted.
+        revision: AuthRevision,
+    },
+}
+
+impl Account {
+    /// The feature level from which a command may carry [`Account::Operator`].
+    pub const OPERATOR_LEVEL: u32 = 9;
 }
 
 /// The kind of access that a permission grants.
@@ -145,7 +157,7 @@ pub enum AuthCommand {
     },
 }
 
-wire_enum!(Account { 0 => Nobody, 1 => Node, 2 => User { name, revision } });
+wire_enum!(Account { 0 => Nobody, 1 => Node, 2 => User { name, revision }, 3 => Operator { name, revision } });
 wire_enum!(Access { 0 => Read, 1 => Write, 2 => ReadWrite });
 wire_struct!(Permission { access, key, range_end });
 wire_enum!(AuthCommand {

@@ -13,9 +13,9 @@
 //! digest. Every change except enabling increments the auth revision. Each role's permissions are also cached as merged intervals
 //! (`grants.rs`), which all its users share. Checking a key takes one binary search for each of the user's roles.
 //!
-//! **Tokens** are not part of the state, because they expire by wall clock. Authentication is still a command, so that every node learns of
-//! the token ([`Auth::assigned`]). [`Auth::is_token_valid`] checks that no change of user or password has invalidated a token. The store
-//! sees only a digest of each token, so the log holds no credentials that grant access.
+//! **Tokens** are not part of the state, because they expire by wall clock. A login with a simple token is still a command, so that
+//! every node learns of the token ([`Auth::assigned`]). [`Auth::is_token_valid`] checks that no change of user or password has invalidated
+//! a token. The store sees only a digest of each token, so the log holds no credentials that grant access.
 //!
 //! Out of scope: plaintext passwords, hashing, tokens and their lifetime, certificates, and which gRPC call needs which permission.
 
@@ -65,6 +65,8 @@ pub struct Auth {
     evicted_token_count: u64,
     /// Counts changes to the fields above in this process.
     changes: u64,
+    /// Counts those changes that may have ended a token.
+    revocations: u64,
     /// Caches [`Auth::size_bytes`] until the next change.
     size_bytes: OnceLock<usize>,
 }
@@ -126,6 +128,7 @@ impl Default for Auth {
             assigned: VecDeque::new(),
             evicted_token_count: 0,
             changes: 0,
+            revocations: 0,
             size_bytes: OnceLock::new(),
         }
     }
@@ -193,6 +196,11 @@ impl Auth {
         self.changes
     }
 
+    /// A process-local counter that changes whenever a user is deleted or gets a new password, auth is disabled, or the state is replaced.
+    pub fn revocations(&self) -> u64 {
+        self.revocations
+    }
+
     /// The buffered tokens that were assigned after the first `seen_count`, and the total number ever assigned.
     pub fn assigned(&self, seen_count: u64) -> (impl Iterator<Item = &AssignedToken>, u64) {
         let skip_count = usize::try_from(seen_count.saturating_sub(self.evicted_token_count)).unwrap_or(usize::MAX);
@@ -222,5 +230,6 @@ impl Auth {
     pub(crate) fn inherit_counters(&mut self, previous: &Self) {
         self.evicted_token_count = previous.evicted_token_count + previous.assigned.len() as u64;
         self.changes = previous.changes + 1;
+        self.revocations = previous.revocations + 1;
     }
 }

@@ -48,6 +48,7 @@ impl Auth {
             self.is_enabled = false;
             self.bump_revision();
             self.disabled_at_revision = self.revision;
+            self.revocations += 1;
         }
     }
 
@@ -85,6 +86,7 @@ impl Auth {
             return Err(KvError::InvalidAuthManagement);
         }
         self.users.remove(name).ok_or(KvError::UserNotFound)?;
+        self.revocations += 1;
         self.bump_revision();
         self.mark_dirty(EntryId::User(name.to_owned()));
         Ok(())
@@ -95,6 +97,7 @@ impl Auth {
         let user = self.users.get_mut(name).ok_or(KvError::UserNotFound)?;
         user.password = if user.no_password { Bytes::new() } else { Bytes::copy_from_slice(password) };
         user.tokens_valid_from = next_revision;
+        self.revocations += 1;
         self.bump_revision();
         self.mark_dirty(EntryId::User(name.to_owned()));
         Ok(())
