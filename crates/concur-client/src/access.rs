@@ -4,3 +4,4 @@
 
 pub(crate) mod auth_state;
 pub(crate) mod login;
+pub(crate) mod shared_token;

@@ -1,7 +1,8 @@
 //! `AuthState` holds a client's auth token.
 
 use crate::ClientError;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use crate::access::shared_token::SharedToken;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -11,6 +12,8 @@ pub(crate) struct AuthState {
     token: Mutex<AuthToken>,
     /// The last refused login. The lock is held during a login.
     pub(crate) refusal: tokio::sync::Mutex<Option<(Instant, ClientError)>>,
+    /// The login of the keyspace, if this is the client of one of its shards.
+    pub(super) shared: Option<Arc<SharedToken>>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +40,11 @@ impl AuthState {
             state.set_token(token)?;
         }
         Ok(state)
+    }
+
+    /// The state of a shard's client, which shares its logins with those of the keyspace's other shards.
+    pub(crate) fn of_shard(token: &str, shared: Arc<SharedToken>) -> Result<Self, ClientError> {
+        Ok(Self { shared: Some(shared), ..Self::new(token)? })
     }
 
     pub(crate) fn token(&self) -> Option<AsciiMetadataValue> {

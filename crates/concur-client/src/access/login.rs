@@ -40,6 +40,14 @@ pub(crate) enum Purpose {
     Operator,
 }
 
+/// Where the client of a keyspace's shard gets its next token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TokenSource {
+    AnyShard,
+    /// Only such a token is sure to be accepted.
+    OwnShard,
+}
+
 impl Purpose {
     /// Whether etcd's calls address the namespace, instead of the primary one.
     pub(crate) fn uses_store(self) -> bool {
@@ -116,11 +124,14 @@ impl ClientInner {
 
     /// Performs the first login, if it is due.
     pub(crate) async fn ensure_login(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
-        if self.options.login.is_some() && self.auth.generation() == 0 { self.renew_token(0, deadline).await } else { Ok(()) }
+        if self.options.login.is_none() || self.auth.generation() > 0 {
+            return Ok(());
+        }
+        self.renew_token(0, TokenSource::AnyShard, deadline).await
     }
 
     /// Logs in, unless another request has already replaced the token of this generation.
-    async fn renew_token(self: &Arc<Self>, generation: u64, deadline: Instant) -> Result<(), ClientError> {
+    async fn renew_token(self: &Arc<Self>, generation: u64, source: TokenSource, deadline: Instant) -> Result<(), ClientError> {
         let Some(login) = &self.options.login else { return Ok(()) };
         let refusal = tokio::time::timeout_at(deadline.into(), self.auth.refusal.lock()).await;
         let mut refusal = refusal.map_err(|_| ClientError::NotDone("the request timed out waiting for a login".into()))?;
@@ -131,9 +142,25 @@ impl ClientInner {
             return Err(failure.clone());
         }
         // Boxed, so that the future of every request stays small.
-        let result = Box::pin(self.fetch_token(login, generation == 0, deadline)).await;
+        let result = Box::pin(self.obtain_token(login, generation == 0, source, deadline)).await;
         *refusal = result.as_ref().err().filter(|failure| !failure.is_transient()).map(|failure| (Instant::now(), failure.clone()));
         self.auth.accept(&result?)
+    }
+
+    /// Logs in, or takes the token of another shard's login.
+    async fn obtain_token(
+        self: &Arc<Self>,
+        login: &Login,
+        is_first: bool,
+        source: TokenSource,
+        deadline: Instant,
+    ) -> Result<Grant, ClientError> {
+        let own_login = self.fetch_token(login, is_first, deadline);
+        let Some(shared) = self.auth.shared.as_ref().filter(|_| source == TokenSource::AnyShard) else { return own_login.await };
+
+        let refused = self.auth.token();
+        let wait_max = self.options.attempt_time_max.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        shared.take_or_log_in(refused.as_ref().and_then(|token| token.to_str().ok()), wait_max, own_login).await
     }
 
     async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<Grant, ClientError> {
@@ -145,7 +172,7 @@ impl ClientInner {
             let may_stay_anonymous = is_first && node.scope.namespace().is_some();
             let call = async {
                 node.confirm_scope().await?;
-                match log_in(&node.anonymous_channel, login, &node.scope, purpose, "").await {
+                match log_in(&node.anonymous_channel().await?, login, &node.scope, purpose, "").await {
                     // A tree's ACLs may admit a client that its member cannot verify.
                     Err(status) if status.code() == Code::FailedPrecondition && may_stay_anonymous => Ok(Grant::Token(String::new())),
                     result => result,
@@ -177,9 +204,10 @@ impl Failover for AuthenticatedFailover<'_> {
     async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, ClientError> {
         let client = self.members.client;
         if std::mem::take(&mut self.needs_token) {
+            let source = if self.has_renewed_token { TokenSource::OwnShard } else { TokenSource::AnyShard };
             self.has_renewed_token = true;
             // Boxed, so that the future of every request stays small.
-            if let Err(failure) = Box::pin(client.renew_token(self.token_generation, self.members.plan.deadline)).await {
+            if let Err(failure) = Box::pin(client.renew_token(self.token_generation, source, self.members.plan.deadline)).await {
                 // The login's error would claim that nothing was applied.
                 return Err(if state.may_be_applied { self.members.final_failure(state) } else { failure });
             }
@@ -234,7 +262,7 @@ impl Failover for TokenRenewal<'_> {
     async fn choose_target(&mut self, _: RetryState) -> Result<(), ClientError> {
         match self.token_generation {
             None => self.client.ensure_login(self.deadline).await?,
-            Some(rejected) => self.client.renew_token(rejected, self.deadline).await?,
+            Some(rejected) => self.client.renew_token(rejected, TokenSource::OwnShard, self.deadline).await?,
         }
         self.token_generation = Some(self.client.auth.generation());
         Ok(())

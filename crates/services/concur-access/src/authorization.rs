@@ -10,6 +10,7 @@ use crate::machine_access::MachineRequest;
 use crate::store_auth::user_name;
 use crate::user_store::UserStore;
 use bytes::Bytes;
+use concur_directory::OperatorRole;
 use concur_kv::{Account, KvError};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::{ROOT, StoreHandle};
@@ -80,7 +81,7 @@ impl AccessControl {
     }
 
     /// The account with which a client's request reaches a store that has auth enabled, or any store under strict access. An operator
-    /// whose role suffices acts as its `root`.
+    /// whose role suffices acts as its `root`, and is the author of its changes.
     pub async fn identify_in_store(
         &self,
         group: &GroupEntry,
@@ -99,19 +100,28 @@ impl AccessControl {
             };
             match capacity {
                 Capacity::Delegated => {}
-                Capacity::Anonymous => return Ok(Account::Nobody),
+                Capacity::Anonymous => {
+                    let mut operator = inquiry.operator.take();
+                    // An open store admits an operator without asking who it is.
+                    if operator.is_none() && records_operators(store, access) && self.authenticator.may_be_operator(credentials) {
+                        operator = Box::pin(self.authenticator.identify_operator(credentials)).await.ok().flatten();
+                    }
+                    return Ok(operator_account(store, access, operator).unwrap_or(Account::Nobody));
+                }
                 Capacity::User => return Ok(std::mem::replace(&mut inquiry.account, Account::Nobody)),
-                Capacity::Operator(_) => return Ok(Account::User { name: ROOT.into(), revision: store.serving_state().auth().revision() }),
+                Capacity::Operator(_) => {
+                    let root = || Account::User { name: ROOT.into(), revision: store.serving_state().auth().revision() };
+                    return Ok(operator_account(store, access, inquiry.operator.take()).unwrap_or_else(root));
+                }
                 Capacity::NamespaceRoot => unreachable!("a store identifies its own `root`"),
             }
         }
 
-        let scope = self.authenticator.token_scope(group);
         let own_credentials = self.authenticator.credentials_in(group, credentials);
         if own_credentials.common_name.is_some() {
             Box::pin(self.authenticator.note_exempt_certificate(UserStore { group, store }, own_credentials)).await;
         }
-        let account = self.authenticator.stores.identify(store, scope, own_credentials, deadline).await?;
+        let account = self.authenticator.identify_user(UserStore { group, store }, own_credentials, deadline).await?;
         annotate(|record| record.set_user(user_name(&account)));
 
         // The store would refuse a read only after it has waited for locks, and reserved its keys.
@@ -171,4 +181,16 @@ impl AccessControl {
             Capacity::User | Capacity::Delegated => unreachable!("an ordinary user administers nothing"),
         })
     }
+}
+
+/// Whether a request of this kind carries an operator's own name. Only a store with a total order records authors.
+fn records_operators(store: &StoreHandle, access: StoreAccess) -> bool {
+    let state = store.serving_state();
+    access != StoreAccess::Status && state.feature_level() >= Account::OPERATOR_LEVEL && !state.is_per_key()
+}
+
+/// The account that names an `admin`, if the store can record it.
+fn operator_account(store: &StoreHandle, access: StoreAccess, operator: Option<VerifiedOperator>) -> Option<Account> {
+    let operator = operator.filter(|operator| operator.role == OperatorRole::Admin && records_operators(store, access))?;
+    Some(Account::Operator { name: operator.name, revision: store.serving_state().auth().revision() })
 }

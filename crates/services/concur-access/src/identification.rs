@@ -59,8 +59,8 @@ impl Authenticator {
         if matches!(self.identify_operator(credentials).await, Ok(Some(_))) {
             return true;
         }
-        let Some(primary) = self.namespaces.listed_primary().filter(|primary| self.recognizes(primary, credentials)) else { return false };
-        self.confirm_primary_root(&primary, credentials, true).await.is_ok()
+        let Some(primary) = self.namespaces.listed_primary() else { return false };
+        self.recognizes(&primary, credentials).await && self.confirm_primary_root(&primary, credentials, true).await.is_ok()
     }
 
     /// Identifies an `admin`, who may also be a `root` user of the primary namespace that the directory does not list.
@@ -93,10 +93,15 @@ impl Authenticator {
     pub(crate) async fn is_tenant_token(&self, credentials: &Credentials) -> bool {
         let Some(token) = credentials.token.as_deref().filter(|_| self.namespaces.mirrored_version().is_enabled) else { return false };
         let groups = self.namespaces.groups.all();
-        match SignedToken::parse(token).and_then(|token| groups.iter().find(|group| token.claims.group == Some(group.id))) {
-            Some(group) => self.is_namespace_root(group, credentials).await,
-            None => groups.iter().any(|group| !self.namespaces.is_primary(group.id) && self.recognizes(group, credentials)),
+        if let Some(group) = SignedToken::parse(token).and_then(|token| groups.iter().find(|group| token.claims.group == Some(group.id))) {
+            return self.is_namespace_root(group, credentials).await;
         }
+        for group in groups.iter() {
+            if !self.namespaces.is_primary(group.id) && self.recognizes(group, credentials).await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Why a node without the primary namespace's users refuses a caller of a protected cluster.
@@ -111,11 +116,14 @@ impl Authenticator {
     }
 
     /// Whether the credentials identify a user of a protected namespace, without asking other members.
-    pub(crate) fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
-        let store = group.service::<StoreHandle>().filter(|_| is_auth_enabled(group));
+    pub(crate) async fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
+        let Some(store) = group.service::<StoreHandle>().filter(|_| is_auth_enabled(group)) else { return false };
         let credentials = self.credentials_in(group, credentials);
-        let account = store.and_then(|store| self.stores.identify_locally(store, self.token_scope(group), credentials));
-        account.is_some_and(|account| account != Account::Nobody)
+        match (self.stores.identify_locally(store, self.token_scope(group), credentials), &credentials.token) {
+            (Some(account), _) => account != Account::Nobody,
+            (None, Some(token)) => Box::pin(self.admit_own_token(UserStore { group, store }, token)).await.is_some(),
+            (None, None) => false,
+        }
     }
 
     /// Identifies a user with the `root` role of a protected primary namespace. It is an `admin` even if the directory does not list it.
@@ -159,8 +167,10 @@ impl Authenticator {
         let Some(store) = group.service() else { return is_tree_superuser(group, credentials) == Some(true) };
         if is_auth_enabled(group) {
             // Looking the operator's token up in this namespace would wait for a quorum, which the call may be meant to restore.
-            let is_token_of_primary =
-                credentials.token.is_some() && self.namespaces.primary().is_some_and(|primary| self.recognizes(&primary, credentials));
+            let is_token_of_primary = match self.namespaces.primary() {
+                Some(primary) if credentials.token.is_some() => self.recognizes(&primary, credentials).await,
+                _ => false,
+            };
             return !is_token_of_primary && self.check_user(group, credentials, Auth::check_root).await.is_ok();
         }
         match (credentials.token.as_deref().map(SignedToken::parse), &self.credentials_in(group, credentials).common_name) {
@@ -188,7 +198,7 @@ impl Authenticator {
         let (credentials, deadline) = (self.credentials_in(group, credentials), Instant::now() + self.timeout);
         let account = match self.rescuing_user(group, credentials) {
             Some(account) => account,
-            None => self.stores.identify(store, self.token_scope(group), credentials, deadline).await?,
+            None => self.identify_user(UserStore { group, store }, credentials, deadline).await?,
         };
         annotate(|record| record.set_user(user_name(&account)));
         read_auth(store, Level::Eventual, self.timeout, move |auth| check(auth, &account).map(|()| account)).await?.map_err(Denial::from)

@@ -13,7 +13,7 @@ use crate::tree_identities::{has_required_scheme, is_configured_user, is_tree_su
 use crate::user_store::UserStore;
 use concur_kv::{Account, Auth, KvError};
 use concur_kv_service::StoreHandle;
-use concur_kv_service::auth::Credentials;
+use concur_kv_service::auth::{AuthError, Credentials};
 use concur_node::GroupEntry;
 use concur_node::handle::Level;
 use concur_tree::Identity;
@@ -218,6 +218,10 @@ impl<'a> Inquiry<'a> {
             }
             Check::CurrentToken => {
                 authenticator.identify_operator(credentials).await?;
+                // The client has shared a token, and a login at this shard may admit it.
+                if authenticator.is_token_of_other_shard(self.group(), credentials) {
+                    return Err(AuthError::InvalidToken.into());
+                }
             }
             Check::NoUnqualifiedUser => authenticator.refuse_unqualified_user(self.users(), credentials).await?,
             Check::User => self.account = authenticator.check_user(self.users().group, credentials, Auth::check_user).await?,

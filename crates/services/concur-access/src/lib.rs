@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | `login`, `rescue_login` | which token does a password earn? |
 //! | `identification`, `tree_identities` | who is the caller? |
+//! | `user_tokens` | in which stores does a user's token count? |
 //! | `authorization`, `tree_access`, `action` | which calls can a frontend ask about? |
 //! | `decision`, `evidence` | may this caller make this call? |
 //! | `inquiry` | where does each piece of evidence come from? |
@@ -54,6 +55,7 @@ mod strict_access;
 mod tree_access;
 mod tree_identities;
 mod user_store;
+mod user_tokens;
 mod visibility;
 
 pub use access_control::AccessControl;

@@ -2,6 +2,8 @@
 //!
 //! An operator gets a signed token, which needs no quorum. That includes a tenant's `root` with the operator's password, so its token ends
 //! when that password changes.
+//!
+//! A user's password is verified after a strong read. The user then gets a signed token if the cluster has a key for it (`user_tokens`).
 
 use crate::action::QuorumCheck;
 use crate::authenticator::Authenticator;
@@ -11,10 +13,10 @@ use crate::store_auth::{is_auth_enabled, read_auth};
 use crate::user_store::UserStore;
 use bytes::Bytes;
 use concur_base::Wire;
-use concur_directory::{Operator, OperatorRole};
+use concur_directory::{Operator, OperatorRole, keyspace_of_shard};
 use concur_http::scheduling::{connection_id, pace_rejection};
 use concur_kv::{Account, Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};
-use concur_kv_service::auth::{Authenticator as StoreAuthenticator, Claims, IssuedToken, PasswordHasher, TokenScope};
+use concur_kv_service::auth::{Authenticator as StoreAuthenticator, Claims, IssuedToken, PasswordHasher, TokenScope, VerifiedLogin};
 use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle, StoreRequestError};
 use concur_node::GroupEntry;
 use concur_node::handle::{ClientId, Level};
@@ -41,6 +43,15 @@ pub struct Grant {
     pub role: Option<OperatorRole>,
     /// The revision of the store, if that has issued the token.
     pub revision: Revision,
+}
+
+/// The store that issues a user's token.
+struct Issuer<'a> {
+    authenticator: &'a StoreAuthenticator,
+    store: &'a StoreHandle,
+    scope: TokenScope,
+    /// The cluster that may sign the token, and the store's group there.
+    cluster: Option<(&'a Authenticator, &'a GroupEntry)>,
 }
 
 impl Authenticator {
@@ -157,10 +168,12 @@ impl Authenticator {
                 return Err(Denial::UnresolvedRootReference);
             }
             tracing::warn!(name: ACCESS_RECORD, namespace = group.name, operator = login.name, "an operator logs in as `root` before the audit log exists");
-            return Login { name: ROOT, ..login }.issue_token(&self.stores, store, self.token_scope(group), None, true).await;
+            let issuer = Issuer { authenticator: &self.stores, store, scope: self.token_scope(group), cluster: None };
+            return Login { name: ROOT, ..login }.issue_token(issuer, None, true).await;
         }
         let referenced_hash = if login.name == ROOT { self.referenced_hash().await? } else { None };
-        let grant = login.issue_store_token(&self.stores, store, self.token_scope(group), referenced_hash).await?;
+        let issuer = Issuer { authenticator: &self.stores, store, scope: self.token_scope(group), cluster: Some((self, group)) };
+        let grant = login.issue_token(issuer, referenced_hash, false).await?;
         if grant.token.is_empty() && !self.namespaces.is_primary(group.id) {
             self.log_in_to_open_store(group, store, login).await
         } else {
@@ -239,7 +252,7 @@ impl Authenticator {
 }
 
 impl Login<'_> {
-    /// Logs one of a store's users in. If users or roles change before the token is issued, this verifies the password again.
+    /// Logs one of a store's users in. If users or roles change before a simple token is issued, this verifies the password again.
     pub async fn issue_store_token(
         self,
         authenticator: &StoreAuthenticator,
@@ -247,17 +260,11 @@ impl Login<'_> {
         scope: TokenScope,
         referenced_hash: Option<Bytes>,
     ) -> Result<Grant, Denial> {
-        self.issue_token(authenticator, store, scope, referenced_hash, false).await
+        self.issue_token(Issuer { authenticator, store, scope, cluster: None }, referenced_hash, false).await
     }
 
-    async fn issue_token(
-        self,
-        authenticator: &StoreAuthenticator,
-        store: &StoreHandle,
-        scope: TokenScope,
-        referenced_hash: Option<Bytes>,
-        is_verified: bool,
-    ) -> Result<Grant, Denial> {
+    async fn issue_token(self, issuer: Issuer<'_>, referenced_hash: Option<Bytes>, is_verified: bool) -> Result<Grant, Denial> {
+        let Issuer { authenticator, store, scope, cluster } = issuer;
         loop {
             let name = self.name.to_owned();
             let read_password = move |kv: &Kv| (kv.auth().password_of(&name), kv.revision());
@@ -266,12 +273,23 @@ impl Login<'_> {
                 Err(KvError::AuthNotEnabled) => return Ok(Grant::default()),
                 password => password?,
             };
-            if !is_verified && self.name == ROOT && hash == ROOT_REFERENCE {
+            let is_reference = self.name == ROOT && hash == ROOT_REFERENCE;
+            if !is_verified && is_reference {
                 hash = referenced_hash.clone().ok_or(Denial::UnresolvedRootReference)?;
             }
-            if !is_verified && !self.matches(authenticator.hasher_for(scope), hash).await? {
+            if !is_verified && !self.matches(authenticator.hasher_for(scope), hash.clone()).await? {
                 return Err(KvError::AuthFailed.into());
             }
+
+            // Every tenant has the same reference, so it is no fingerprint of a password.
+            if let Some((cluster, group)) = cluster.filter(|_| !is_reference) {
+                let is_shard = keyspace_of_shard(&group.name).is_some();
+                let login = VerifiedLogin { name: self.name, password_hash: &hash, auth_revision, scope, is_shard };
+                if let Some(token) = cluster.sign_user_token(UserStore { group, store }, &login).await {
+                    return Ok(Grant { token, role: None, revision });
+                }
+            }
+
             let IssuedToken { token, token_digest } = authenticator.issue_token(self.name, auth_revision, scope).await?;
             let Some(digest) = token_digest else { return Ok(Grant { token, role: None, revision }) };
             let assignment = AuthCommand::Authenticate { user: self.name.into(), token: digest.to_vec().into(), revision: auth_revision };

@@ -10,7 +10,7 @@ use crate::strict_access::Interruption;
 use bytes::Bytes;
 use concur_directory::OperatorRole;
 use concur_kv::Account;
-use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
+use concur_kv_service::auth::{AuthError, Credentials, SignedToken, UserToken};
 use concur_node::GroupEntry;
 use futures_util::future::{BoxFuture, FutureExt};
 use std::future::poll_fn;
@@ -142,6 +142,9 @@ impl AccessControl {
             return claims.group.is_none().then_some((claims.name, Proof::SignedToken { version: claims.version }));
         }
         let primary = self.namespaces.listed_primary()?;
+        if let Some(token) = UserToken::parse(token) {
+            return (token.claims.issuer == primary.id).then_some((token.claims.name, Proof::UserToken));
+        }
         match self.authenticator.stores.identify_locally(primary.service()?, self.authenticator.token_scope(&primary), credentials)? {
             Account::User { name, .. } => Some((name, Proof::UserToken)),
             _ => None,

@@ -29,7 +29,7 @@ pub async fn read_auth<T: Send + 'static>(
 
 /// The name of an account's user, or empty.
 pub fn user_name(account: &Account) -> &str {
-    if let Account::User { name, .. } = account { name } else { "" }
+    account.user_name().unwrap_or_default()
 }
 
 /// The version of a store's users that this node has applied.

@@ -5,6 +5,7 @@
 use crate::access_control::AccessControl;
 use crate::denial::{Denial, RevocationCause};
 use crate::store_auth::read_auth;
+use crate::user_store::UserStore;
 use concur_kv::{Account, Auth};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
@@ -87,11 +88,10 @@ impl AccessControl {
         if let Some(SignedToken { claims, .. }) = credentials.token.as_deref().and_then(SignedToken::parse) {
             return Ok(claims.group.map(|_| claims.name));
         }
-        let scope = self.authenticator.token_scope(users);
-        match self.authenticator.stores.identify(store, scope, credentials, Instant::now() + self.timeout).await {
+        match self.authenticator.identify_user(UserStore { group: users, store }, credentials, Instant::now() + self.timeout).await {
             Ok(Account::User { name, .. }) => Ok(Some(name)),
-            Ok(_) | Err(AuthError::InvalidToken) => Ok(None),
-            Err(error) => Err(error.into()),
+            Ok(_) | Err(Denial::Authentication(AuthError::InvalidToken)) => Ok(None),
+            Err(denial) => Err(denial),
         }
     }
 }

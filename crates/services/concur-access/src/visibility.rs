@@ -7,6 +7,7 @@ use crate::protection::Protection;
 use crate::store_auth::is_auth_enabled;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl AccessControl {
@@ -24,9 +25,14 @@ impl AccessControl {
     async fn groups_visible_to_user(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Denial> {
         let entries = self.namespaces.groups.all();
         let is_user = async |group: &GroupEntry| self.authorize_user(group, credentials).await;
-        let has_known_user = entries.iter().any(|group| self.authenticator.recognizes(group, credentials));
+        let mut recognizing_ids = BTreeSet::new();
+        for group in &entries {
+            if self.authenticator.recognizes(group, credentials).await {
+                recognizing_ids.insert(group.id);
+            }
+        }
         // Checking an unknown token takes a quorum, so it is skipped if the token is another namespace's.
-        let may_be_user = |group: &GroupEntry| !has_known_user || self.authenticator.recognizes(group, credentials);
+        let may_be_user = |group: &GroupEntry| recognizing_ids.is_empty() || recognizing_ids.contains(&group.id);
         let mut first_error = None;
         if let Protection::Local(primary) = protection
             && may_be_user(primary)
@@ -43,6 +49,8 @@ impl AccessControl {
             if !is_auth_enabled(group) {
                 let is_visible = !is_protected_cluster || self.authenticator.is_tenant_root(group, credentials).await;
                 visible_groups.extend(is_visible.then(|| group.clone()));
+            } else if self.authenticator.matches_shard(group, credentials).await {
+                visible_groups.push(group.clone());
             } else if may_be_user(group) && !(first_error.is_some() && self.namespaces.is_primary(group.id)) {
                 match is_user(group).await {
                     Ok(()) => visible_groups.push(group.clone()),

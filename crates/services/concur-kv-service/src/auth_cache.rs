@@ -14,12 +14,12 @@ use tokio::sync::watch;
 /// The default lifetime of a simple token after its last use.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);
 
-/// The maximum number of cached simple tokens. Above it the least recently used is evicted.
+/// The maximum number of cached tokens. Above it the least recently used is evicted.
 const TOKENS_MAX: usize = 100_000;
 /// The limit on the user names in those tokens. Above it the least recently used token of the longest name is evicted.
 const NAME_BYTES_MAX: usize = 32 << 20;
 
-/// Whether auth is enabled, the auth revision and the owners of simple tokens, as of this node's applied state.
+/// Whether auth is enabled, the auth revision and the owners of tokens, as of this node's applied state.
 #[derive(Debug)]
 pub struct AuthCache {
     is_enabled: AtomicBool,
@@ -27,6 +27,7 @@ pub struct AuthCache {
     /// The number of auth changes observed, plus one; 0 before the first update.
     version: AtomicU64,
     ttl: Duration,
+    started_at: Instant,
     tokens: Mutex<TokenTable>,
     administrators: watch::Sender<Administrators>,
     followed_users: Mutex<HashMap<String, FollowedUser>>,
@@ -48,6 +49,24 @@ struct TokenTable {
     by_digest: HashMap<[u8; 32], CachedToken>,
     /// How many of the store's assigned tokens were copied here.
     copied_count: u64,
+    /// The store's count of revocations, and when this cache first saw it.
+    last_revocation: Option<(u64, Instant)>,
+}
+
+impl TokenTable {
+    /// Drops the expired tokens, and those beyond the limits.
+    fn evict(&mut self, now: Instant, ttl: Duration) {
+        let tokens = &mut self.by_digest;
+        tokens.retain(|_, token| now - token.last_used_at < ttl);
+        while tokens.values().map(|token| token.user.len()).sum::<usize>() > NAME_BYTES_MAX {
+            let largest = tokens.iter().max_by_key(|(_, token)| (token.user.len(), now - token.last_used_at));
+            largest.map(|(digest, _)| *digest).and_then(|digest| tokens.remove(&digest));
+        }
+        while tokens.len() > TOKENS_MAX {
+            let oldest_digest = tokens.iter().min_by_key(|(_, token)| token.last_used_at).map(|(digest, _)| *digest);
+            oldest_digest.and_then(|digest| tokens.remove(&digest));
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -68,7 +87,7 @@ impl AuthCache {
     pub fn new(ttl: Duration) -> Self {
         let (is_enabled, revision, version) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
         let (tokens, administrators, followed_users, rights_hasher) = Default::default();
-        Self { is_enabled, revision, version, ttl, tokens, administrators, followed_users, rights_hasher }
+        Self { is_enabled, revision, version, ttl, started_at: Instant::now(), tokens, administrators, followed_users, rights_hasher }
     }
 
     /// Whether auth is enabled.
@@ -117,17 +136,12 @@ impl AuthCache {
             }
         }
         tokens.copied_count = assigned_count;
-        tokens
-            .by_digest
-            .retain(|_, token| auth.is_token_valid(&token.user, token.assigned_revision) && now - token.last_used_at < self.ttl);
-        while tokens.by_digest.values().map(|token| token.user.len()).sum::<usize>() > NAME_BYTES_MAX {
-            let largest = tokens.by_digest.iter().max_by_key(|(_, token)| (token.user.len(), now - token.last_used_at));
-            largest.map(|(digest, _)| *digest).and_then(|digest| tokens.by_digest.remove(&digest));
+        tokens.by_digest.retain(|_, token| auth.is_token_valid(&token.user, token.assigned_revision));
+        tokens.evict(now, self.ttl);
+        if tokens.last_revocation.is_none_or(|(count, _)| count != auth.revocations()) {
+            tokens.last_revocation = Some((auth.revocations(), now));
         }
-        while tokens.by_digest.len() > TOKENS_MAX {
-            let oldest_digest = tokens.by_digest.iter().min_by_key(|(_, token)| token.last_used_at).map(|(digest, _)| *digest);
-            oldest_digest.and_then(|digest| tokens.by_digest.remove(&digest));
-        }
+
         // Most changes are logins.
         let has_new_users = (self.is_enabled(), self.revision()) != (auth.is_enabled(), auth.revision());
         self.is_enabled.store(auth.is_enabled(), Ordering::Relaxed);
@@ -156,6 +170,25 @@ impl AuthCache {
             .chain(permissions)
             .chain([hasher.hash_one(&user.password)])
             .collect()
+    }
+
+    /// Adds a token that is valid at the store's current auth revision. Call it while the store is being read, so that the next update
+    /// checks the token.
+    pub(crate) fn admit(&self, digest: [u8; 32], user: String, revision: AuthRevision) {
+        let mut tokens = self.tokens();
+        let now = Instant::now();
+        tokens.by_digest.insert(digest, CachedToken { user, assigned_revision: revision, last_used_at: now });
+        tokens.evict(now, self.ttl);
+    }
+
+    /// For how long this replica has run.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    /// For how long this replica has run without seeing a credential revoked.
+    pub(crate) fn time_since_revocation(&self) -> Duration {
+        self.tokens().last_revocation.map_or(Duration::ZERO, |(_, seen_at)| seen_at.elapsed())
     }
 
     /// Returns the user of a known, unexpired token, and renews the token.

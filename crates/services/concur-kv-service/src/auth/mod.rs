@@ -11,6 +11,8 @@
 //! changes the password, and when the process exits. The client then authenticates again. Before a node rejects an unknown token, it
 //! catches up with the cluster once.
 //!
+//! **User tokens** (`user_tokens.rs`) replace simple tokens in a protected cluster. They are signed, so a login needs no command.
+//!
 //! **JWTs** (`jwt.rs`) are signed and carry the user, the auth revision and the group. Nodes store nothing, and only expiry, a restore or a later auth
 //! revision invalidates a JWT.
 //!
@@ -24,6 +26,7 @@ mod jwt_keys;
 mod options;
 mod passwords;
 mod signed_tokens;
+mod user_tokens;
 
 pub use credential::new_credential;
 pub use error::AuthError;
@@ -43,6 +46,7 @@ use concur_node::handle::Level;
 use jwt::Jwt;
 pub use passwords::{PasswordHasher, compare_password, reproducible_hash};
 pub use signed_tokens::{Claims, SignedToken, TokenSigner};
+pub use user_tokens::{UserClaims, UserToken, UserTokenKey, VerifiedLogin};
 
 /// The number of random characters before the number in a simple token.
 const TOKEN_PREFIX_LEN: usize = 16;
@@ -128,10 +132,7 @@ impl Authenticator {
     ) -> Result<Account, AuthError> {
         match (self.identify_locally(store, scope, credentials), &credentials.token, &self.token_provider) {
             (Some(account), ..) => Ok(account),
-            (None, Some(token), TokenProvider::Simple) => {
-                let name = resolve_unknown_token(store, token, deadline).await?;
-                Ok(Account::User { name, revision: store.serving_state().auth().revision() })
-            }
+            (None, Some(token), TokenProvider::Simple) => resolve_unknown_token(store, token, deadline).await,
             (None, ..) => Err(AuthError::InvalidToken),
         }
     }
@@ -139,7 +140,9 @@ impl Authenticator {
     /// Like [`identify`](Self::identify), without catching up with the other members. Returns `None` for an invalid or unknown token.
     pub fn identify_locally(&self, store: &StoreHandle, scope: TokenScope, credentials: &Credentials) -> Option<Account> {
         let cache = store.serving_state().auth();
-        let user = |name: String| Account::User { name, revision: cache.revision() };
+        // Read before the token, so that the store refuses the account if another thread revokes the token in between.
+        let revision = cache.revision();
+        let user = |name: String| Account::User { name, revision };
         match (&credentials.token, &credentials.common_name, &self.token_provider) {
             (Some(token), _, TokenProvider::Jwt(jwt)) => jwt.verify(token, scope),
             (Some(token), _, TokenProvider::Simple) => cache.user_of(&token_digest(token)).map(user),
@@ -177,7 +180,7 @@ impl Authenticator {
 }
 
 /// Looks a simple token up again after a strong read, because this node may lag behind the issuer.
-async fn resolve_unknown_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<String, AuthError> {
+async fn resolve_unknown_token(store: &StoreHandle, token: &str, deadline: Instant) -> Result<Account, AuthError> {
     let is_well_formed = token.rsplit_once('.').is_some_and(|(prefix, number)| !prefix.is_empty() && number.parse::<u64>().is_ok());
     if !is_well_formed {
         return Err(AuthError::InvalidToken);
@@ -186,7 +189,7 @@ async fn resolve_unknown_token(store: &StoreHandle, token: &str, deadline: Insta
     let state = store.serving_state().clone();
     let look_up_user = move |kv: &concur_kv::Kv| {
         state.auth().update_from(kv.auth());
-        state.auth().user_of(&digest)
+        state.auth().user_of(&digest).map(|name| Account::User { name, revision: kv.auth().revision() })
     };
     let user = store.read(Level::Strong, store.metadata_footprint(), deadline, look_up_user).await?;
     user.ok_or(AuthError::InvalidToken)

@@ -36,8 +36,30 @@ pub struct SignedToken {
     /// Its claims.
     pub claims: Claims,
     expires_at_ms: u64,
-    payload: Bytes,
+    signed: SignedPayload,
+}
+
+/// The part of a token after its prefix: encoded claims and their HMAC.
+pub(super) struct SignedPayload {
+    pub(super) payload: Bytes,
     signature: [u8; SIGNATURE_BYTES],
+}
+
+impl SignedPayload {
+    pub(super) fn sign(payload: &[u8], key: &[u8]) -> String {
+        let signature = hmac::sign(&Key::new(HMAC_SHA256, key), payload);
+        URL_SAFE_NO_PAD.encode([payload, signature.as_ref()].concat())
+    }
+
+    pub(super) fn decode(text: &str) -> Option<Self> {
+        let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text).ok()?);
+        let (payload, &signature) = bytes.split_last_chunk()?;
+        Some(Self { payload: bytes.slice_ref(payload), signature })
+    }
+
+    pub(super) fn is_signed_with(&self, key: &[u8]) -> bool {
+        hmac::verify(&Key::new(HMAC_SHA256, key), &self.payload, &self.signature).is_ok()
+    }
 }
 
 impl SignedToken {
@@ -46,17 +68,15 @@ impl SignedToken {
 
     /// Returns `None` for any other kind of token.
     pub fn parse(token: &str) -> Option<Self> {
-        let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(token.strip_prefix(Self::PREFIX)?).ok()?);
-        let (payload, &signature) = bytes.split_last_chunk()?;
-        let payload = bytes.slice_ref(payload);
-        let (claims, expires_at_ms) = Wire::from_bytes(&payload).ok()?;
-        Some(Self { claims, expires_at_ms, payload, signature })
+        let signed = SignedPayload::decode(token.strip_prefix(Self::PREFIX)?)?;
+        let (claims, expires_at_ms) = Wire::from_bytes(&signed.payload).ok()?;
+        Some(Self { claims, expires_at_ms, signed })
     }
 }
 
 /// Issues and verifies signed tokens.
 pub struct TokenSigner {
-    ttl_ms: u64,
+    pub(super) ttl_ms: u64,
     extensions: Mutex<Extensions>,
 }
 
@@ -83,13 +103,12 @@ impl TokenSigner {
     /// Issues a token.
     pub fn sign(&self, claims: Claims, key: &[u8]) -> String {
         let payload = (claims, now_ms().saturating_add(self.ttl_ms)).to_bytes();
-        let signature = hmac::sign(&Key::new(HMAC_SHA256, key), &payload);
-        format!("{}{}", SignedToken::PREFIX, URL_SAFE_NO_PAD.encode([&payload[..], signature.as_ref()].concat()))
+        format!("{}{}", SignedToken::PREFIX, SignedPayload::sign(&payload, key))
     }
 
     /// Whether a token was signed with this key and has not expired. If so, its lifetime at this node begins again.
     pub fn verify(&self, token: &SignedToken, key: &[u8]) -> bool {
-        hmac::verify(&Key::new(HMAC_SHA256, key), &token.payload, &token.signature).is_ok() && self.extend(token, now_ms())
+        token.signed.is_signed_with(key) && self.extend(token, now_ms())
     }
 
     fn extend(&self, token: &SignedToken, now_ms: u64) -> bool {
@@ -99,10 +118,10 @@ impl TokenSigner {
             expiry_by_signature.retain(|_, expiry_ms| now_ms < *expiry_ms);
             *next_purge_ms = new_expiry_ms;
         }
-        let extension = expiry_by_signature.get(&token.signature).copied();
+        let extension = expiry_by_signature.get(&token.signed.signature).copied();
         let is_valid = now_ms < token.expires_at_ms.max(extension.unwrap_or(0));
         if is_valid && (extension.is_some() || expiry_by_signature.len() < EXTENSIONS_MAX) {
-            expiry_by_signature.insert(token.signature, new_expiry_ms);
+            expiry_by_signature.insert(token.signed.signature, new_expiry_ms);
         }
         is_valid
     }
@@ -114,7 +133,7 @@ impl std::fmt::Debug for TokenSigner {
     }
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
