@@ -38,7 +38,8 @@ impl Admin {
     /// moment. One that fails does not stop the others, so check [`RestoreReport::failed`]. Reading the files blocks the calling thread.
     ///
     /// A store that returns to its own backup keeps its present users, unless no copy of it is reachable, or
-    /// [`RestoreOptions::revive_users`] is set.
+    /// [`RestoreOptions::revive_users`] is set. A store keeps its history only under a [new name](RestoreOptions::new_name) that the cluster
+    /// has never had, and if the cluster has saved the backup since its directory was last recovered.
     ///
     /// # Errors
     ///
@@ -107,6 +108,9 @@ impl Admin {
             let backup_id = source.manifest.id.as_deref().and_then(parse_backup_id);
             let is_backup_listed =
                 is_own_backup && entry.group_id().zip(backup_id).is_some_and(|(group, id)| history.lists_backup(group, id));
+            // Only the audit log knows under which names clients may have seen the backup's revisions.
+            let is_in_log = is_backup_listed || (is_own_backup && source.manifest.audit_entries == 0);
+            let knows_all_names = is_in_log && history.first_lost_period_after(source.manifest.time_ms).is_none();
             RestorePlan {
                 name,
                 entry,
@@ -116,6 +120,7 @@ impl Admin {
                 replaced,
                 is_rollback,
                 keeps_users: is_rollback && !options.revive_users,
+                keeps_history: knows_all_names && replaced.is_none() && *name != entry.name,
                 copied_from,
                 has_unknown_source,
                 is_backup_listed,
@@ -367,7 +372,7 @@ impl Admin {
                 report.warn(self, &format!("{name} lacks its saved settings: {error}"));
             }
         }
-        plan.warnings(&namespace, summary.has_own_root_password()).iter().for_each(|warning| report.warn(self, warning));
+        plan.warnings(&namespace, summary).iter().for_each(|warning| report.warn(self, warning));
         if plan.replaced.is_some_and(|replaced| replaced.keyspace.is_none()) {
             self.connector.note(&format!("the replaced data of {name} stays on its disks until `concur namespace release {name} --yes`"));
         }

@@ -9,5 +9,6 @@
 pub(crate) mod backup_records;
 pub(crate) mod gap;
 pub(crate) mod gap_changes;
+mod kept_history;
 pub(crate) mod plan;
 pub(crate) mod policy;

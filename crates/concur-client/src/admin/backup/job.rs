@@ -5,12 +5,13 @@ use super::cut::CutId;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::join_namespaces;
-use concur_backup::{BackupSeries, BackupUpload, Manifest, PrunedBackups, RemovableBackup, Retention, SharedCuts};
+use concur_backup::{BackupSeries, BackupUpload, LocalStorage, Manifest, PrunedBackups, RemovableBackup, Retention, SharedCuts};
 use concur_base::helpers::pluralise;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_CUT_TTL: Duration = Duration::from_secs(600);
@@ -167,6 +168,10 @@ impl Admin {
             sharing_failure = describe_lost_cut(&verdict.manifest, &options.cuts);
         }
 
+        if let Some(newest) = series_member.clone() {
+            self.warn_of_history_gaps(newest, verdict.manifest.clone()).await;
+        }
+
         // A backup that declares its region counts as good, and would displace those that have the skipped namespaces.
         let lacks_namespaces = verdict.problems.iter().any(|problem| matches!(problem, BackupProblem::SkippedNamespaces(_)));
         if lacks_namespaces && options.region.is_some() {
@@ -194,6 +199,17 @@ impl Admin {
             verdict.problems.push(BackupProblem::Overdue(verdict.pruned.overdue.len()));
         }
         Ok(verdict)
+    }
+
+    /// A job that may only add to its series cannot list it, and gets no warning.
+    async fn warn_of_history_gaps(&self, newest: SeriesMember, manifest: Manifest) {
+        let Ok(Ok(names)) = tokio::task::spawn_blocking(move || newest.history_gaps(&manifest)).await else { return };
+        if !names.is_empty() {
+            self.connector.warn(&format!(
+                "the history of {} has a gap since the previous backup; back up more often than `history` lasts, which `concur status` shows",
+                join_namespaces(names.iter().map(String::as_str))
+            ));
+        }
     }
 }
 
@@ -290,6 +306,18 @@ impl SeriesMember {
             }
             BackupDestination::Stream(_) => None,
             BackupDestination::Upload(upload) => Some(Self::Upload { series: upload.series().clone(), name: upload.name().to_owned() }),
+        }
+    }
+
+    fn history_gaps(&self, manifest: &Manifest) -> io::Result<Vec<String>> {
+        match self {
+            Self::Directory(directory) => {
+                let directory = std::path::absolute(directory)?;
+                let (Some(parent), Some(name)) = (directory.parent(), directory.file_name()) else { return Ok(Vec::new()) };
+                let series = BackupSeries::new(&parent.to_string_lossy(), Arc::new(LocalStorage::new(parent)));
+                series.history_gaps(&name.to_string_lossy(), manifest)
+            }
+            Self::Upload { series, name } => series.history_gaps(name, manifest),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, Namespa
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_base::GroupId;
 use concur_directory::proto::creation_to_proto;
-use concur_directory::{History, PlacementPlanner, RequestInternals, RestorePolicy, drop_unknown_leaders};
+use concur_directory::{HISTORY_MS_MAX, History, PlacementPlanner, RequestInternals, RestorePolicy, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;
 use std::sync::OnceLock;
 
@@ -24,6 +24,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) is_rollback: bool,
     /// Whether it should keep the present users of the store that it replaces.
     pub(super) keeps_users: bool,
+    /// Whether a store should keep its history. The cluster agrees unless it has had the name.
+    pub(super) keeps_history: bool,
     /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
     pub(super) copied_from: Option<GroupId>,
     /// Whether it may be a copy of one of this cluster's namespaces, although the backup does not show that.
@@ -101,9 +103,9 @@ impl RestorePlan<'_> {
     }
 
     /// What the operator may not expect of the restored namespace.
-    pub(super) fn warnings(&self, restored: &NamespaceView, has_own_root: bool) -> Vec<String> {
+    pub(super) fn warnings(&self, restored: &NamespaceView, summary: &concur_backup::Summary) -> Vec<String> {
         let (name, saved_name, mut warnings) = (self.name, &self.entry.name, Vec::new());
-        if has_own_root && !self.is_rollback && !restored.is_primary {
+        if summary.has_own_root_password() && !self.is_rollback && !restored.is_primary {
             let (flag, name) = concur_directory::keyspace_of_shard(name).map_or(("-n", name), |keyspace| ("--keyspace", keyspace));
             warnings.push(format!(
                 "`root` of {name} was saved with a password, perhaps an old one of the operator; see `concur user passwd root {flag} {name}`"
@@ -116,6 +118,14 @@ impl RestorePlan<'_> {
         }
         if name != saved_name {
             warnings.push(format!("erasures in {saved_name}, and changes of its rule, do not reach the copy {name}"));
+        }
+        let has_kept_history = self.keeps_history && restored.spec.settings.history_ms == Some(HISTORY_MS_MAX);
+        if name != saved_name && self.replaced.is_none() && summary.has_timeline() && !has_kept_history {
+            let reason = match self.keeps_history {
+                true => "this cluster has had that name before. To read the history, restore it under another name",
+                false => "clients may have seen its revisions under that name: this cluster's audit log does not reach back to the backup",
+            };
+            warnings.push(format!("{name} lacks the backup's history, because {reason}"));
         }
         warnings
     }
@@ -169,6 +179,7 @@ impl RestorePlan<'_> {
             size_bytes,
             keep_open: self.keeps_open,
             keep_users: Some(self.keeps_users),
+            keep_history: self.keeps_history,
         })
     }
 

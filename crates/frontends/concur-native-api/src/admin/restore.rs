@@ -140,9 +140,13 @@ impl NativeFrontend {
     }
 
     fn restore_request(&self, target: &pb::RestoreTarget) -> Result<RestoreRequest, Status> {
-        let pb::RestoreTarget { creation, replaces, size_bytes: _, keep_open: _, keep_users: _ } = target;
+        let pb::RestoreTarget { creation, replaces, size_bytes: _, keep_open: _, keep_users: _, keep_history } = target;
         if creation.as_ref().is_some_and(|creation| creation.include_cluster) {
             return Err(rejection(Reason::Invalid, "a restore cannot have `include_cluster`; call GetCluster"));
+        }
+
+        if *keep_history && replaces.is_some() {
+            return Err(rejection(Reason::Invalid, "`keep_history` needs a new name, because clients have seen the revisions of this one"));
         }
 
         let mut creation = creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
@@ -162,7 +166,7 @@ impl NativeFrontend {
             spec,
             members,
             wall_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
-            ..RestoreRequest::default()
+            revision_min: if *keep_history { RestoreRequest::KEPT_REVISIONS } else { 0 },
         })
     }
 }

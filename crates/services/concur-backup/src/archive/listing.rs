@@ -52,7 +52,7 @@ impl SeriesListing {
 
 /// How much a listing reads of each backup that has an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ListingDepth {
+pub(super) enum ListingDepth {
     Index,
     /// Also the names and ETags of its objects, which take a second request.
     Objects,
@@ -223,7 +223,7 @@ impl BackupSeries {
         Ok(backup.index.objects.keys().find(|object| !stored.contains_key(*object) && !optional.contains(*object)))
     }
 
-    fn list_to(&self, depth: ListingDepth) -> Result<SeriesListing> {
+    pub(super) fn list_to(&self, depth: ListingDepth) -> Result<SeriesListing> {
         let names = Vec::from_iter(self.list_objects("")?.into_keys().filter(|name| name.starts_with(Self::NAME_PREFIX)));
         let entries = self.read_entries(&names, depth)?;
 

@@ -1,5 +1,6 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
+use crate::restore::inspection::SavedHistory;
 use crate::restore::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use concur_base::GroupId;
 use concur_base::helpers::CollectMap;
@@ -127,7 +128,10 @@ pub struct ManifestEntry {
     pub(super) origin: Option<String>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
-    settings: NamespaceSettings,
+    pub(super) settings: NamespaceSettings,
+    /// How far a store's history reaches back, if it has a timeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) saved_history: Option<SavedHistory>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -385,6 +389,7 @@ impl ManifestEntry {
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),
             settings: namespace.spec.settings.clone(),
+            saved_history: summary.history,
         }
     }
 

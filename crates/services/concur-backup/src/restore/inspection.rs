@@ -6,12 +6,13 @@ use bytes::Bytes;
 use concur_base::helpers::{FNV_OFFSET_BASIS, hash_field};
 use concur_base::{Corrupt, Epoch, GroupId, Wire};
 use concur_kv::cross_txn::{FENCE_STATE_KEY, Fence, FenceState};
-use concur_kv::{PortableAuth, PortableEntry};
+use concur_kv::{PortableAuth, PortableEntry, timeline_span};
 use concur_kv_service::{RootState, USERS_END_KEY};
 use concur_node::group_id;
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key};
 use concur_store::snapshot::{SnapshotError, SnapshotReader};
+use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufReader, ErrorKind, Read};
 use std::path::Path;
@@ -49,10 +50,21 @@ pub struct Summary {
     pub(super) is_bumped: bool,
     /// `None` if this member has only the snapshot's outline.
     pub(super) root: Option<RootState>,
+    /// `None` unless it is a store with a timeline.
+    pub(crate) history: Option<SavedHistory>,
     namespace: Option<String>,
     is_custom: bool,
     fence: Box<Fence>,
     users: Vec<String>,
+}
+
+/// How far the history in a store's snapshot reaches back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedHistory {
+    /// The time of the oldest revision that has one, in milliseconds since 1970.
+    pub(crate) since_ms: u64,
+    /// The revision up to which the store has discarded its history; not positive if it has all of it.
+    pub(crate) compacted_revision: i64,
 }
 
 impl Summary {
@@ -74,6 +86,12 @@ impl Summary {
     /// Whether it holds a store with auth enabled.
     pub fn is_protected(&self) -> bool {
         self.root.is_some_and(|root| root.is_auth_enabled)
+    }
+
+    /// Whether it holds a store that knows the times of its changes.
+    #[doc(hidden)]
+    pub fn has_timeline(&self) -> bool {
+        self.history.is_some()
     }
 
     /// The names of a store's users, sorted.
@@ -234,6 +252,8 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut root = RootState::default();
     let mut fence = Fence::default();
     let mut users = Vec::new();
+    let mut since_ms = None;
+    let mut compacted_revision = 0;
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         entry_count += 1;
@@ -248,6 +268,16 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
             }
             if key == FENCE_STATE_KEY {
                 fence = Fence::from_bytes(&value).unwrap_or_default();
+            }
+            if since_ms.is_none()
+                && let Ok(Some(span)) = timeline_span(&key, &value)
+            {
+                since_ms = Some(*span.start());
+            }
+            if key.len() == 1
+                && let Ok(PortableEntry::Summary(summary)) = PortableEntry::read(&key, &value)
+            {
+                compacted_revision = summary.compacted.0;
             }
             // The entry that names the kind may come later.
             for (kind, summary) in &mut summaries {
@@ -275,6 +305,8 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let (is_custom, (ordering, revision)) = (summary.is_none(), summary.unwrap_or((concur_kv::Ordering::Total, 0)));
     let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(to_read_error)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
+    let is_store = !is_custom && kind_name(&configuration.kind) == "store";
+    let history = since_ms.filter(|_| is_store).map(|since_ms| SavedHistory { since_ms, compacted_revision });
     Ok(Summary {
         cluster,
         node,
@@ -289,6 +321,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         replica_entries,
         is_bumped: false,
         root: Some(root),
+        history,
         namespace: concur_node::snapshot_namespace(&header),
         is_custom,
         fence: Box::new(fence),
@@ -328,6 +361,7 @@ impl NamespaceBackup {
                     replica_entries: Vec::new(),
                     is_bumped,
                     root: None,
+                    history: None,
                     namespace: None,
                     is_custom,
                     fence: Box::default(),

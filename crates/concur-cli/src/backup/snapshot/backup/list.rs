@@ -45,6 +45,7 @@ impl BackupListArgs {
                 let mut row = stored_json(backup);
                 row["cluster"] = json!(cluster);
                 row["keyspace"] = json!(summary.keyspace);
+                row["history_since"] = json!(summary.history_since_ms(namespace.as_deref()).and_then(timestamp));
                 rows.push(row);
             }
         }
@@ -52,6 +53,9 @@ impl BackupListArgs {
 
         // Most series have one cluster and no keyspace.
         let mut columns = vec!["name", "region", "bytes", "encrypted", "cuts", "state"];
+        if rows.iter().any(|row| !row["history_since"].is_null()) {
+            columns.insert(1, "history_since");
+        }
         for column in ["keyspace", "cluster"] {
             if rows.iter().any(|row| row[column] != rows[0][column]) {
                 columns.insert(1, column);

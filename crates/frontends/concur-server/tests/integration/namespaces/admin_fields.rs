@@ -47,6 +47,8 @@ async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
     assert_refused(upload(target(id, false, false), Some(target(id, true, false)), "").await, "only the first message");
     let new_name = admin::RestoreTarget { replaces: None, keep_users: Some(true), ..target(id, false, false) };
     assert_refused(upload(new_name, None, "").await, "`keep_users`");
+    let used_name = admin::RestoreTarget { keep_history: true, ..target(id, false, false) };
+    assert_refused(upload(used_name, None, "").await, "`keep_history`");
     assert_refused(upload(target(id, false, false), None, "excess").await, "`size_bytes`");
     assert_eq!(cluster.call(0, "cluster", json!({})).await["successions"], json!([]));
     assert_eq!(cluster.get(0, anonymous("shop"), "k").await.unwrap().unwrap(), "new");

@@ -3,7 +3,7 @@
 //! A node's copy of the directory may go back after a crash. So a seal names the orders that caused it, and ends only once each of them is
 //! withdrawn. A node never installs the state of a group that it has started or erased.
 
-use super::{CopyPosition, Seed, SeedSource, Succession, SuccessionStep};
+use super::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep};
 use crate::commands::FINAL_EPOCH;
 use crate::{Command, Directory, Holder, HostingState, JobId, LocalNode, Namespace, Node, Operation, local_reads_wait};
 use concur_base::{Epoch, GroupId};
@@ -19,7 +19,7 @@ pub fn restored_revision(revision: u64, wall_ms: u64) -> u64 {
 }
 
 impl Seed {
-    /// The revision at which a store continues, if its state has this one.
+    /// The revision at which a store continues, if its state has this one, unless it [keeps its history](Self::keeps_history).
     pub fn raised_revision(&self, revision: u64) -> u64 {
         revision.saturating_add(REVISION_GAP).max(self.revision_min)
     }
@@ -107,12 +107,16 @@ impl Directory {
         // The directory ignores operators from a lower auth revision than the last one mirrored.
         let mirrored = (!reported.directory_founders.is_empty()).then_some(self.operators.primary);
         let is_protected = mirrored.map_or(predecessor.is_some_and(|predecessor| predecessor.is_protected), |version| version.is_enabled);
+        let revision_min = match succession.revision_min {
+            RestoreRequest::KEPT_REVISIONS => RestoreRequest::KEPT_REVISIONS,
+            revision => restored_revision(revision, succession.wall_ms),
+        };
         Some(Seed {
             name: succession.name.clone(),
             is_per_key: succession.is_per_key,
             copy: succession.copied_group(),
             configuration: configuration.into_new_history(last_epoch, last_term, clock),
-            revision_min: restored_revision(succession.revision_min, succession.wall_ms),
+            revision_min,
             auth_revision_min: mirrored.filter(|version| version.revision > 0).map_or(0, |version| version.revision + REVISION_GAP),
             requires_auth: is_protected && matches!(source, SeedSource::Copy { accepts_open: false, .. }),
         })

@@ -4,8 +4,8 @@ use super::{RestoreRequest, SeedSource, Succession};
 use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_voters;
 use crate::{
-    AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState,
-    Placement, Survival,
+    AdminRequest, Availability, Command, Directory, DirectoryError, Environment, HISTORY_MS_MAX, Holder, Lifecycle, Namespace,
+    NamespaceSpec, NodeState, Placement, Survival,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotReady};
 use concur_base::{GroupId, Remedy};
@@ -171,7 +171,15 @@ impl Directory {
         };
         let base = &mut succession.base;
         (base.epoch, base.term_base) = (base.epoch.max(saved.epoch), base.term_base.max(saved.term_base));
-        Ok(Succession { revision_min, initial_commands: environment.initial_commands.clone(), ..succession })
+
+        if self.keeps_history(request, environment) {
+            // The saved period would discard the history that the copy was made for.
+            succession.spec.settings.history_ms = Some(HISTORY_MS_MAX);
+            succession.revision_min = RestoreRequest::KEPT_REVISIONS;
+        } else if revision_min != RestoreRequest::KEPT_REVISIONS {
+            succession.revision_min = revision_min;
+        }
+        Ok(Succession { initial_commands: environment.initial_commands.clone(), ..succession })
     }
 
     fn plan_replacement(

@@ -101,7 +101,7 @@ pub struct Seed {
     pub copy: Option<GroupId>,
     /// The first configuration, whose only member installs the state.
     pub configuration: Configuration,
-    /// The lowest revision at which a store may continue.
+    /// The lowest revision at which a store may continue, or [`RestoreRequest::KEPT_REVISIONS`].
     pub revision_min: u64,
     /// The lowest auth revision at which it may continue.
     pub auth_revision_min: u64,
@@ -150,7 +150,7 @@ pub struct RestoreRequest {
     pub spec: NamespaceSpec,
     /// The voters, if the name is new and the placement is pinned.
     pub members: Vec<String>,
-    /// The highest revision that clients are known to have seen.
+    /// The highest revision that clients are known to have seen, or [`KEPT_REVISIONS`](Self::KEPT_REVISIONS).
     pub revision_min: u64,
     /// The time of the order.
     pub wall_ms: u64,
