@@ -437,3 +437,23 @@ fn quorums_by_region_end_before_a_wider_rule_lets_the_voters_spread() {
     assert_eq!(steps(&plan), ["set the quorums of orders: majority", "place orders with 3 replicas, within a, d"]);
     assert_eq!(consents(&plan), ["residency:orders=a"]);
 }
+
+#[test]
+fn one_listing_serves_the_creations_up_to_a_change_with_further_steps() {
+    let mut goal = with_orders(cluster(), |orders| orders.strategy = "epaxos".into());
+    for name in ["first", "second", "third", "fourth"] {
+        goal.namespaces.push(namespace(name, pinned(&["a1", "b1", "c1"])));
+    }
+    let sent_together = |goal: &ClusterSpec| {
+        let (first, creations) = rollout(&cluster(), goal, &[]).unwrap().next_with_creations(&observe(&cluster())).unwrap();
+        let name_of = |instruction| match instruction {
+            Instruction::Send { step, .. } => step.subject.name().to_owned(),
+            other => panic!("this is no request: {other:?}"),
+        };
+        Vec::from_iter([first].into_iter().chain(creations).map(name_of))
+    };
+    assert_eq!(sent_together(&goal), ["first", "second", "third", "fourth"]);
+
+    goal.namespaces[3].txn_scope = Some("shop".into());
+    assert_eq!(sent_together(&goal), ["first", "second"]);
+}
