@@ -15,6 +15,7 @@ mod paged_lists;
 mod per_key;
 mod purge;
 mod retention;
+mod revert;
 mod stored_index;
 mod stored_state;
 mod support;
