@@ -64,6 +64,8 @@ type cacheState struct {
 	revision int64
 	// The entries include every write that was acknowledged before confirmedAt.
 	confirmedAt time.Time
+	// hasSummary is set at the first confirmation after the load.
+	hasSummary bool
 }
 
 // NewCache loads a prefix, and keeps it current until the cache or its client is closed.
@@ -114,8 +116,16 @@ func openCache(ctx context.Context, c *Cache, options CacheOptions) (*Cache, err
 	}
 	if c.isPolling = watch == nil; c.isPolling {
 		go c.poll()
-	} else {
-		go c.keepCurrent(watch)
+		return c, nil
+	}
+
+	go c.keepCurrent(watch)
+	// The age of a load counts from its first page, so a slow load needs a confirmation.
+	if c.Age() > c.confirmationInterval() {
+		if err := c.await(ctx, func(state *cacheState) bool { return state.hasSummary }); err != nil {
+			c.Close()
+			return nil, err
+		}
 	}
 	return c, nil
 }

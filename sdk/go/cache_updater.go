@@ -21,10 +21,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-const (
-	confirmationsPerBound = 4
-	cachePageKeysMax      = 1024
-)
+const confirmationsPerBound = 4
 
 var errWatchEnded = rejectf(codes.Unavailable, "concur: the cache's watch has ended")
 
@@ -63,13 +60,17 @@ func (c *Cache) mayReload(err error) bool {
 
 // poll replaces keepCurrent in a store that is ordered per key, which has no watches.
 func (c *Cache) poll() {
-	interval := min(retryInterval, c.options.StalenessMax/confirmationsPerBound)
+	interval := min(retryInterval, c.confirmationInterval())
 	var err error
 	for sleep(c.lifetime, retryDelay(err, interval)) {
 		if _, err = c.reload(c.lifetime); err != nil && !c.mayReload(err) {
 			c.fail(err)
 		}
 	}
+}
+
+func (c *Cache) confirmationInterval() time.Duration {
+	return c.options.StalenessMax / confirmationsPerBound
 }
 
 func (c *Cache) fail(err error) {
@@ -118,9 +119,10 @@ func (c *Cache) loadAndWatch() (*cacheWatch, error) {
 // load reads all pages at the revision of the first. They grow while their values are small.
 func (c *Cache) load(ctx context.Context) (cacheState, error) {
 	state := cacheState{entries: map[string]string{}, confirmedAt: time.Now()}
-	start, pageKeys := cmp.Or(c.root+c.prefix, unbounded), firstPageKeys
+	start, pageKeys := cmp.Or(c.root+c.prefix, unbounded), int64(firstPageKeys)
+	ctx = withPageBytes(ctx, roundBytes)
 	for {
-		page, err := c.read(ctx, start, clientv3.WithRev(state.revision), clientv3.WithLimit(int64(pageKeys)))
+		page, err := c.read(ctx, start, clientv3.WithRev(state.revision), clientv3.WithLimit(pageKeys))
 		if err != nil {
 			return state, err
 		}
@@ -133,8 +135,7 @@ func (c *Cache) load(ctx context.Context) (cacheState, error) {
 		}
 
 		start = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
-		fittingKeys := targetPageBytes / (state.bytes / len(state.entries))
-		pageKeys = max(min(fittingKeys, pageKeys*pageGrowthMax, cachePageKeysMax), 1)
+		pageKeys = nextPageKeys(page.Kvs, roundBytes)
 	}
 }
 
@@ -144,7 +145,9 @@ func (c *Cache) follow(w *cacheWatch) error {
 	var confirmer sync.WaitGroup
 	defer confirmer.Wait()
 	confirmer.Go(func() {
-		for sleep(w.ctx, c.options.StalenessMax/confirmationsPerBound) {
+		// The age of a load counts from its first page.
+		interval := c.confirmationInterval()
+		for delay := interval - c.Age(); sleep(w.ctx, delay); delay = interval {
 			if err := c.confirm(w.ctx); err != nil {
 				w.stop(err)
 			}
@@ -214,7 +217,7 @@ func (c *Cache) confirm(ctx context.Context) error {
 			return false
 		}
 		// This shares the check's lock: otherwise half of the skipped revisions might be applied.
-		state.revision = max(state.revision, revision)
+		state.revision, state.hasSummary = max(state.revision, revision), true
 		if sentAt.After(state.confirmedAt) {
 			state.confirmedAt = sentAt
 		}

@@ -16,6 +16,7 @@ type Cause string
 
 const (
 	causeAuthDisabled     Cause = "auth_disabled"
+	causeCompacted        Cause = "compacted"
 	causeHistoryMismatch  Cause = "history_mismatch"
 	causeInvalidToken     Cause = "invalid_token"
 	causeLeasedKey        Cause = "leased_key"

@@ -29,8 +29,8 @@ type Erasure struct {
 	Key      string
 	IsPrefix bool
 	// Within is the time until the keys have left the history and every node's files. A longer
-	// time lets more erasures share the work, and spares other readers. 0 discards the store's whole
-	// history at once, and logs a warning, because it is also the value of an omitted field.
+	// time lets more erasures share the work, and spares other readers. 0 makes the store's paged reads
+	// and lagging watches fail at once, and logs a warning, because it is also the value of an omitted field.
 	// time.Millisecond does the same without the warning.
 	Within time.Duration
 	// HistoryOnly deletes no live key. Use it for the source of a [Tx.Move].
@@ -159,7 +159,7 @@ func (e *Erasure) send(ctx context.Context, stores []*clientv3.Client, spans []s
 		receipt.cluster = routerOf(stores[0]).cluster
 	}
 	if len(stores) > 0 {
-		e.warnOfDiscardedHistory(stores[0].GetLogger())
+		e.warnOfFailedReaders(stores[0].GetLogger())
 	}
 	hasMatch := func(response *adminpb.EraseWithinResponse) bool { return !response.FoundNothing }
 	if !slices.ContainsFunc(responses, hasMatch) {
@@ -168,10 +168,10 @@ func (e *Erasure) send(ctx context.Context, stores []*clientv3.Client, spans []s
 	return receipt, nil
 }
 
-func (e *Erasure) warnOfDiscardedHistory(logger *zap.Logger) {
+func (e *Erasure) warnOfFailedReaders(logger *zap.Logger) {
 	if e.Within == 0 && !e.DryRun {
-		logger.Warn("concur: without Within, an erasure discards the store's whole history, so its paged reads and lagging watches fail. " +
-			"With a deadline such as 24*time.Hour, readers keep their recent history")
+		logger.Warn("concur: without Within, an erasure makes the store's paged reads and lagging watches fail. " +
+			"With a deadline such as 24*time.Hour, they continue")
 	}
 }
 

@@ -121,7 +121,7 @@ func TestErasureReportsProbableMistakes(t *testing.T) {
 	if warningsOf(concur.Erasure{Key: "ada/name", Within: time.Hour}, "erasure") != 0 {
 		t.Error(logs.All())
 	}
-	if warningsOf(concur.Erasure{Key: "ada/", IsPrefix: true}, "whole history") != 1 {
+	if warningsOf(concur.Erasure{Key: "ada/", IsPrefix: true}, "lagging watches") != 1 {
 		t.Error("an erasure without a deadline got no warning")
 	}
 }

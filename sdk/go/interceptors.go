@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"concur/adminpb"
+	"concur/historypb"
 	"concur/lockpb"
 	"concur/txnpb"
 )
@@ -33,7 +34,11 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 		return err
 	}
 	err := r.inGroup(ctx, method, func(g *group) error {
-		return r.sendCall(ctx, g, method, request, reply, connection, invoke, options...)
+		send := func() error { return r.sendCall(ctx, g, method, request, reply, connection, invoke, options...) }
+		if r.isShard && r.isOwnLogin(request) {
+			return r.login.logIn(ctx, &r.transport, reply.(*etcdserverpb.AuthenticateResponse), send)
+		}
+		return send()
 	})
 	if err != nil && ctx.Value(backgroundKey{}) == nil && isOutage(err) {
 		r.cluster.failedCallCount.Add(1)
@@ -73,12 +78,19 @@ func (r *namespaceRouter) sendCall(ctx context.Context, g *group, method string,
 		// Waiting for one node would ignore the other voters.
 		options = append(options, grpc.WaitForReady(false))
 	}
-	send := func(ctx context.Context, connection *grpc.ClientConn) error {
+	sendSingly := func(ctx context.Context, connection *grpc.ClientConn) error {
 		trailer = nil
 		return trackDelivery(ctx, method, func() error {
 			err := invoke(ctx, method, request, reply, connection, options...)
 			return withRejection(err, trailer)
 		})
+	}
+	send := func(ctx context.Context, chosen *link) error {
+		attempt := callAttempt{link: chosen, method: method, request: request, reply: reply, options: options, invoke: invoke}
+		if isAnswered, err := r.sendInRound(ctx, attempt); isAnswered {
+			return withRejection(err, trailer)
+		}
+		return sendSingly(ctx, chosen.ClientConn)
 	}
 
 	for {
@@ -86,7 +98,7 @@ func (r *namespaceRouter) sendCall(ctx context.Context, g *group, method string,
 		if isShared {
 			err = r.transport.call(ctx, g, method, request, reply, read.isWeak(request), send)
 		} else {
-			err = send(ctx, connection)
+			err = sendSingly(ctx, connection)
 		}
 		if err == nil {
 			read.recordResponse(header)
@@ -129,7 +141,8 @@ func isWriteThatEtcdRepeats(request any) bool {
 // isIdempotent reports whether a call may be repeated, although clientv3 does not know that. A repeated Commit would return no
 // reads, as if they were too large.
 func isIdempotent(method string) bool {
-	return method == etcdserverpb.Auth_Authenticate_FullMethodName || isTransactionStep(method) && method != txnpb.Transactions_Commit_FullMethodName ||
+	return method == etcdserverpb.Auth_Authenticate_FullMethodName || method == historypb.Histories_History_FullMethodName ||
+		isTransactionStep(method) && method != txnpb.Transactions_Commit_FullMethodName ||
 		strings.HasPrefix(method, "/concur.lock.v1.Locks/") && method != lockpb.Locks_Proclaim_FullMethodName
 }
 
@@ -223,6 +236,9 @@ func (s *routedStream) open(desc *grpc.StreamDesc, connection *grpc.ClientConn, 
 	}
 
 	streamContext, read := prepareRead(r.withNamespace(ctx, s.group), s.method)
+	if s.history != nil {
+		streamContext = metadata.AppendToOutgoingContext(streamContext, revisionInfoHeader, "true")
+	}
 	s.read = read
 	var err error
 	if client := r.client.Load(); client != nil && connection == client.ActiveConnection() {
@@ -298,5 +314,6 @@ func (s *routedStream) RecvMsg(message any) error {
 			return status.Error(codes.Unavailable, response.CancelReason)
 		}
 	}
+	s.router.transport.borrowCount.Store(0)
 	return nil
 }

@@ -16,18 +16,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// loginsMax limits the shards that one call opens at once. More logins would time out in the members' queues.
-const loginsMax = 8
-
 // ErrNoRoute matches the error for a key or a range outside all routes of its keyspace. It was not sent.
 var ErrNoRoute = rejectf(codes.InvalidArgument, "concur: no route of the keyspace has the key's prefix; see `concur keyspace show`")
 
 // A Keyspace spreads keys over namespaces, its shards. It is safe for concurrent use, and stays open until the Cluster is closed.
 //
-// It logs in to a shard at its first use, and works again after [ErrNamespaceReplaced]. All shards share one connection per node.
+// It opens a shard at its first use, and works again after [ErrNamespaceReplaced]. The shards share one login, and one connection per node.
 type Keyspace struct {
 	cluster *Cluster
 	name    string
+	login   *sharedLogin
 	routes  atomic.Pointer[versionedRoutes]
 	// shards maps a name to its *shardSlot.
 	shards sync.Map
@@ -37,12 +35,14 @@ type shardSlot struct {
 	client atomic.Pointer[clientv3.Client]
 	// opening is full while a call opens the shard.
 	opening chan struct{}
+	// wasOpened is set after the first attempt. It needs opening.
+	wasOpened bool
 }
 
 // Keyspace obtains a keyspace's routes. Keep the result: it holds the shards' locations and logins.
 // After [ConnectLazy], the keyspace's first call obtains the routes.
 func (c *Cluster) Keyspace(ctx context.Context, name string) (*Keyspace, error) {
-	k := &Keyspace{cluster: c, name: name}
+	k := &Keyspace{cluster: c, name: name, login: newSharedLogin()}
 	if c.isLazy {
 		k.routes.Store(new(versionedRoutes))
 		return k, nil
@@ -235,7 +235,12 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 		if slot.client.Store(nil); former != nil {
 			former.Close()
 		}
-		client, err := k.awaitShard(ctx, name)
+		// The routes may be from before the former client's namespace was replaced.
+		var found *location
+		if !slot.wasOpened {
+			found, slot.wasOpened = k.cluster.locateInRoutes(k.routes.Load(), name), true
+		}
+		client, err := k.awaitShard(ctx, name, found)
 		if err != nil {
 			return nil, unsentError(ctx, err)
 		}
@@ -250,9 +255,9 @@ func isCurrent(shard *clientv3.Client) bool {
 }
 
 // awaitShard also waits for a shard that its route lists before it has started.
-func (k *Keyspace) awaitShard(ctx context.Context, name string) (*clientv3.Client, error) {
-	for retry := (retryState{cluster: k.cluster}); ; {
-		client, err := k.cluster.awaitNamespace(ctx, name, true)
+func (k *Keyspace) awaitShard(ctx context.Context, name string, found *location) (*clientv3.Client, error) {
+	for retry := (retryState{cluster: k.cluster}); ; found = nil {
+		client, err := k.cluster.awaitNamespace(ctx, name, k.login, found)
 		if status.Code(err) != codes.NotFound {
 			return client, err
 		}
@@ -268,10 +273,36 @@ func (k *Keyspace) awaitShard(ctx context.Context, name string) (*clientv3.Clien
 // openAll returns the clients in the order of the names.
 func (k *Keyspace) openAll(ctx context.Context, names []string) ([]*clientv3.Client, error) {
 	clients := make([]*clientv3.Client, len(names))
-	return clients, forEach(ctx, len(names), loginsMax, func(ctx context.Context, index int) (err error) {
+	var missing []int
+	for index, name := range names {
+		if entry, isKnown := k.shards.Load(name); isKnown {
+			clients[index] = entry.(*shardSlot).client.Load()
+		}
+		if !isCurrent(clients[index]) {
+			missing = append(missing, index)
+		}
+	}
+	if len(missing) == 0 {
+		return clients, nil
+	}
+
+	if err := k.locateShards(ctx, len(missing)); err != nil {
+		return nil, err
+	}
+	return clients, forEach(ctx, len(missing), loginsMax, func(ctx context.Context, position int) (err error) {
+		index := missing[position]
 		clients[index], err = k.open(ctx, names[index])
 		return err
 	})
+}
+
+// locateShards precedes the opening of shards. If there are several, one request for the routes replaces their lookups.
+func (k *Keyspace) locateShards(ctx context.Context, count int) error {
+	if count < 2 || age(k.routes.Load().requestedAt) <= routeLocationAgeMax {
+		return nil
+	}
+	_, err := k.refresh(ctx)
+	return err
 }
 
 // forEach makes count calls, up to width at once. The first error cancels the others.

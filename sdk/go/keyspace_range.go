@@ -15,8 +15,11 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// limitedPageKeys keeps every shard from sending as many keys as a large limit.
-const limitedPageKeys = 256
+// firstShardPageKeys is the size of each shard's first page, if pages grow. It keeps every shard from sending as many keys as a large limit.
+const firstShardPageKeys = 256
+
+// revalidateHeader makes a range return the revision that it names, if the keys have not changed since.
+const revalidateHeader = "concur-revalidate"
 
 // A RangeResult has a keyspace's keys in key order. Their revisions are their shards'.
 type RangeResult struct {
@@ -34,7 +37,7 @@ type RangeResult struct {
 // Shards share no revision, so options with revisions are rejected, as is any order but the keys'.
 func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
 	op := clientv3.OpGet(key, options...)
-	pages, err := k.readFirstPage(ctx, op, min(op.Limit(), limitedPageKeys))
+	pages, err := k.readFirstPage(ctx, op, pageSize{grows: op.Limit() > 0})
 	if err != nil {
 		return nil, err
 	}
@@ -70,12 +73,18 @@ func (k *Keyspace) GetAtomic(ctx context.Context, key string, options ...clientv
 }
 
 // Pages reads a range of any size, in each shard at its own instant, with the options of [Keyspace.Get].
-// Each request asks a shard for pageKeys keys, so a page can be larger.
+// With a pageKeys of 0, the pages grow to some megabytes. Otherwise each request asks a shard for that many keys, so a page can be larger.
 func (k *Keyspace) Pages(ctx context.Context, pageKeys int64, key string, options ...clientv3.OpOption) (*Pages, error) {
-	if pageKeys < 1 {
-		return nil, rejectf(codes.InvalidArgument, "concur: pageKeys is %d, but must be at least 1", pageKeys)
+	if pageKeys < 0 {
+		return nil, rejectf(codes.InvalidArgument, "concur: pageKeys is %d, but must be at least 0", pageKeys)
 	}
-	return k.readFirstPage(ctx, clientv3.OpGet(key, options...), pageKeys)
+	return k.readFirstPage(ctx, clientv3.OpGet(key, options...), pageSize{keys: pageKeys, grows: pageKeys == 0})
+}
+
+// A pageSize says how many keys a request asks of a shard. The zero value asks for all.
+type pageSize struct {
+	keys  int64
+	grows bool
 }
 
 // Pages reads a range for one goroutine. Each shard stays at the revision of its first page.
@@ -85,6 +94,7 @@ type Pages struct {
 	Cursor string
 
 	query         rangeQuery
+	size          pageSize
 	splits        []map[string]span
 	shards        []*shardPages
 	returnedCount int64
@@ -99,6 +109,8 @@ type shardPages struct {
 	next    clientv3.Op
 	hasMore bool
 	buffer  []*mvccpb.KeyValue
+	// lastPage is from the latest response.
+	lastPage []*mvccpb.KeyValue
 	// count and revision are from the first response.
 	count, revision int64
 }
@@ -135,7 +147,7 @@ func (p *Pages) Next(ctx context.Context) (page []*mvccpb.KeyValue, err error) {
 	return page, nil
 }
 
-func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys int64) (*Pages, error) {
+func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, size pageSize) (*Pages, error) {
 	query, err := newRangeQuery(op)
 	if err != nil {
 		return nil, err
@@ -149,8 +161,7 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 	if err != nil {
 		return nil, err
 	}
-	clientv3.WithLimit(pageKeys)(&op)
-	p, cursor := &Pages{query: query, splits: splits, histories: new(shardHistories)}, watchCursor{}
+	p, cursor := &Pages{query: query, size: size, splits: splits, histories: new(shardHistories)}, watchCursor{}
 	for index, name := range names {
 		p.shards = append(p.shards, &shardPages{client: clients[index], keys: splits[0][name], next: splits[0][name].restrict(op), hasMore: true})
 	}
@@ -169,9 +180,9 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 func (k *Keyspace) isSnapshot(ctx context.Context, op clientv3.Op, p *Pages) (bool, error) {
 	if len(p.shards) > 1 {
 		var hasChanged atomic.Bool
-		err := forEach(p.histories.attach(ctx), len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
+		err := forEachInRound(p.histories.attach(ctx), len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
 			s := p.shards[index]
-			ctx = metadata.AppendToOutgoingContext(ctx, "concur-revalidate", strconv.FormatInt(s.revision, 10))
+			ctx = metadata.AppendToOutgoingContext(ctx, revalidateHeader, strconv.FormatInt(s.revision, 10))
 			// A member that ignores the header then sends no keys.
 			response, err := s.client.Get(WithLevel(ctx, Strong), s.keys.key, clientv3.WithRange(s.keys.end), clientv3.WithCountOnly())
 			if err == nil && response.Header.GetRevision() != s.revision {
@@ -186,18 +197,38 @@ func (k *Keyspace) isSnapshot(ctx context.Context, op clientv3.Op, p *Pages) (bo
 	return k.isCurrentSplit(ctx, p.splits, spanOf(op))
 }
 
-// refill reads the shards whose buffers are not full. Refilling only the empty ones would cost a round for each shard.
+// refill reads the shards from whose last page keys were taken. Refilling only the empty buffers would cost a round for each shard.
 func (p *Pages) refill(ctx context.Context) error {
-	return forEach(p.histories.attach(ctx), len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
-		s := p.shards[index]
-		if !s.hasMore || int64(len(s.buffer)) >= max(s.next.Limit(), 1) {
-			return nil
+	var shards []*shardPages
+	for _, s := range p.shards {
+		if s.hasMore && len(s.buffer) < max(len(s.lastPage), 1) {
+			shards = append(shards, s)
 		}
+	}
+	if len(shards) == 0 {
+		return nil
+	}
+
+	bytesMax, send := roundBytes/int64(len(shards)), forEachInRound
+	for _, s := range shards {
+		clientv3.WithLimit(p.chooseLimit(s, bytesMax))(&s.next)
+		if s.next.Limit() > firstShardPageKeys {
+			// The responses may not fit into a batch.
+			send = forEach
+		}
+	}
+	if p.size.grows {
+		ctx = withPageBytes(ctx, bytesMax)
+	}
+
+	return send(p.histories.attach(ctx), len(shards), len(shards), func(ctx context.Context, index int) error {
+		s := shards[index]
 		response, err := s.client.Do(ctx, s.next)
 		if err != nil {
 			return err
 		}
 		page := response.Get()
+		s.lastPage = page.Kvs
 		if s.revision == 0 {
 			s.count, s.revision = page.Count, page.Header.GetRevision()
 			clientv3.WithRev(s.revision)(&s.next)
@@ -212,6 +243,20 @@ func (p *Pages) refill(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+func (p *Pages) chooseLimit(s *shardPages, bytesMax int64) int64 {
+	if !p.size.grows {
+		return p.size.keys
+	}
+	limit := int64(firstShardPageKeys)
+	if len(s.lastPage) > 0 {
+		limit = nextPageKeys(s.lastPage, bytesMax)
+	}
+	if p.query.Limit > 0 {
+		return min(limit, p.query.Limit-p.returnedCount)
+	}
+	return limit
 }
 
 // A rangeQuery is a read whose results from several shards can be merged.

@@ -119,8 +119,11 @@ func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, histories *sha
 	for name, keys := range splits[0] {
 		shards = append(shards, &shardWatch{parent: w, name: name, keys: keys, next: cmp.Or(cursor[name], defaultStart)})
 	}
-	// clientv3 logs in for each stream.
-	err = forEach(w.ctx, len(shards), loginsMax, func(_ context.Context, index int) error { return shards[index].openOrStop() })
+	if err := k.locateShards(ctx, len(shards)); err != nil {
+		w.stop(err)
+		return nil, err
+	}
+	err = forEach(w.ctx, len(shards), parallelReadsMax, func(_ context.Context, index int) error { return shards[index].openOrStop() })
 	if err != nil {
 		return nil, err
 	}

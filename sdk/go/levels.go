@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
+	"concur/historypb"
 	"concur/txnpb"
 )
 
@@ -172,7 +173,8 @@ func prepareRead(ctx context.Context, method string) (context.Context, readState
 	level := levelOf(ctx)
 	token, _ := ctx.Value(tokenKey{}).(*ReadToken)
 	histories, _ := ctx.Value(historiesKey{}).(*shardHistories)
-	if level == "" && token == nil && histories == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") && !isTransactionStep(method) {
+	takesLevel := strings.HasPrefix(method, "/etcdserverpb.KV/") || isTransactionStep(method) || method == historypb.Histories_History_FullMethodName
+	if level == "" && token == nil && histories == nil || !takesLevel {
 		return ctx, readState{}
 	}
 	read := readState{level: level, token: token, histories: histories}

@@ -39,6 +39,8 @@ type link struct {
 
 	failedAt, overloadedSince, respondedAt atomic.Pointer[time.Time]
 	lateCheckCount                         atomic.Int32
+	// lacksBatchesAt is when the node last refused a batch, as one of release 0.1.2 does.
+	lacksBatchesAt atomic.Pointer[time.Time]
 	// callCount counts the open calls and streams.
 	callCount atomic.Int32
 	// maySpread is set once a confirmed member was followed by a non-member, as behind a proxy that chooses a node for each request.

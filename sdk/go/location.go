@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -17,6 +18,9 @@ import (
 )
 
 const defaultNamespace = "default"
+
+// routeLocationAgeMax is how long the locations that came with a keyspace's routes serve instead of a lookup.
+const routeLocationAgeMax = 5 * time.Second
 
 // A location identifies a namespace, and the nodes that may receive its keys.
 type location struct {
@@ -141,18 +145,12 @@ func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum b
 			return nil, err
 		}
 		callContext, cancel := context.WithTimeout(metadata.NewOutgoingContext(ctx, headers), nodeTimeout)
-		request := &adminpb.LocateKeyspaceRequest{Keyspace: name}
+		request, requestedAt := &adminpb.LocateKeyspaceRequest{Keyspace: name}, time.Now()
 		response, err := adminpb.NewAdminClient(connection).LocateKeyspace(callContext, request, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 		cancel()
 		switch status.Code(err) {
 		case codes.OK:
-			routes := routeMap{}
-			for _, route := range response.Routes {
-				for _, shard := range route.Shards {
-					routes[string(route.Prefix)] = append(routes[string(route.Prefix)], shard.Namespace)
-				}
-			}
-			return &versionedRoutes{routes, []uint64{response.History, response.Version}, response.IsStale}, nil
+			return newVersionedRoutes(response, requestedAt), nil
 		case codes.NotFound, codes.InvalidArgument:
 			refusal = err
 		case codes.Unimplemented:
@@ -163,6 +161,36 @@ func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum b
 		}
 	}
 	return nil, cmp.Or(refusal, failure)
+}
+
+func newVersionedRoutes(response *adminpb.LocateKeyspaceResponse, requestedAt time.Time) *versionedRoutes {
+	routes := &versionedRoutes{
+		routeMap:    routeMap{},
+		version:     []uint64{response.History, response.Version},
+		isStale:     response.IsStale,
+		shards:      map[string]*adminpb.LocateResponse{},
+		requestedAt: requestedAt,
+	}
+	for _, route := range response.Routes {
+		for _, shard := range route.Shards {
+			routes.routeMap[string(route.Prefix)] = append(routes.routeMap[string(route.Prefix)], shard.Namespace)
+			routes.shards[shard.Namespace] = shard
+		}
+	}
+	return routes
+}
+
+// locateInRoutes returns the location that came with recent, confirmed routes, or nil.
+//
+// Routes name no history. The next lookup supplies it, but a shard with predecessors needs it at once, to tell them from a later restore.
+func (c *Cluster) locateInRoutes(routes *versionedRoutes, name string) *location {
+	shard := routes.shards[name]
+	if shard == nil || len(shard.PredecessorIds) > 0 || routes.isStale || age(routes.requestedAt) > routeLocationAgeMax {
+		return nil
+	}
+	// A shard that is starting has no members yet.
+	found, _ := c.resolveLocation(shard, nil, nil)
+	return found
 }
 
 func requestLocation(ctx context.Context, connection *grpc.ClientConn, name string, header *metadata.MD) (*adminpb.LocateResponse, error) {

@@ -22,17 +22,18 @@ import (
 // It stays open until it or the Cluster is closed.
 func (c *Cluster) Namespace(ctx context.Context, name string) (*clientv3.Client, error) {
 	if c.isLazy {
-		return c.newRouter(cmp.Or(name, defaultNamespace), false).open(ctx, &location{name: name, voters: c.config.Endpoints})
+		return c.newRouter(cmp.Or(name, defaultNamespace), nil).open(ctx, &location{name: name, voters: c.config.Endpoints})
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
-	return c.awaitNamespace(ctx, name, false)
+	return c.awaitNamespace(ctx, name, nil, nil)
 }
 
-func (c *Cluster) awaitNamespace(ctx context.Context, name string, isShard bool) (*clientv3.Client, error) {
+// awaitNamespace opens a namespace. Only a shard has a login, and maybe a location that spares its first attempt the lookup.
+func (c *Cluster) awaitNamespace(ctx context.Context, name string, login *sharedLogin, found *location) (*clientv3.Client, error) {
 	retry := retryState{cluster: c, isIdempotent: true}
-	for {
-		client, err := c.openNamespace(ctx, name, isShard)
+	for ; ; found = nil {
+		client, err := c.openNamespace(ctx, name, login, found)
 		if err == nil || !retry.awaitRetry(ctx, err) {
 			return client, withContextError(ctx, markOutage(clientv3.ContextError(ctx, err)))
 		}
@@ -44,6 +45,8 @@ type namespaceRouter struct {
 	cluster *Cluster
 	name    string
 	isShard bool
+	// login is that of a shard's keyspace.
+	login *sharedLogin
 	// lifetime ends with the client.
 	lifetime context.Context
 	cancel   context.CancelFunc
@@ -83,18 +86,19 @@ type lookup struct {
 	err  error
 }
 
-func (c *Cluster) openNamespace(ctx context.Context, name string, isShard bool) (*clientv3.Client, error) {
-	found, err := c.locate(ctx, name, nil, c.knownEndpoints())
-	if err != nil {
-		return nil, err
+func (c *Cluster) openNamespace(ctx context.Context, name string, login *sharedLogin, found *location) (_ *clientv3.Client, err error) {
+	if found == nil {
+		if found, err = c.locate(ctx, name, nil, c.knownEndpoints()); err != nil {
+			return nil, err
+		}
 	}
-	r := c.newRouter(found.name, isShard)
+	r := c.newRouter(found.name, login)
 	r.adopt(found)
 	return r.open(ctx, found)
 }
 
-func (c *Cluster) newRouter(name string, isShard bool) *namespaceRouter {
-	r := &namespaceRouter{cluster: c, name: name, isShard: isShard, wake: make(chan struct{}, 1)}
+func (c *Cluster) newRouter(name string, login *sharedLogin) *namespaceRouter {
+	r := &namespaceRouter{cluster: c, name: name, isShard: login != nil, login: login, wake: make(chan struct{}, 1)}
 	r.lifetime, r.cancel = context.WithCancel(context.WithValue(c.dialer.Ctx(), routerKey{}, r))
 	r.nextLookup = &lookup{done: make(chan struct{})}
 	r.transport.router = r

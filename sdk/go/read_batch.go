@@ -35,7 +35,9 @@ type repeatableKey struct{}
 // The reads of a failed batch are repeated singly, beyond the limits of a transaction.
 func readAll(ctx context.Context, reads []*pendingRead) (requestCount int, _ error) {
 	batches := batchByStore(reads)
-	err := forEach(ctx, len(batches), parallelReadsMax, func(ctx context.Context, index int) error {
+	// A single read ignores the limit, and can share a request with other shards' batches only if it has the same metadata.
+	limited := metadata.AppendToOutgoingContext(ctx, "concur-response-bytes-max", strconv.Itoa(batchBytesMax))
+	err := forEachInRound(limited, len(batches), parallelReadsMax, func(ctx context.Context, index int) error {
 		if len(batches[index]) == 1 {
 			return batches[index][0].send(ctx)
 		}
@@ -91,7 +93,6 @@ func readBatch(ctx context.Context, batch []*pendingRead) {
 
 	part := batch[0].part
 	ctx = context.WithValue(WithLevel(ctx, Strong), repeatableKey{}, true)
-	ctx = metadata.AppendToOutgoingContext(ctx, "concur-response-bytes-max", strconv.Itoa(batchBytesMax))
 	response, err := clientv3.RetryKVClient(part.Store).Txn(ctx, request, part.options...)
 	if err != nil || len(response.Responses) != len(batch) {
 		return

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -134,6 +135,32 @@ func TestCacheFollowsItsPrefixUntilItEnds(t *testing.T) {
 	closed.Close()
 	<-closed.Changed()
 	expectError(t, errorOf(closed.Entries()), concur.ErrCacheClosed)
+}
+
+func TestCacheIsConfirmedAfterASlowLoad(t *testing.T) {
+	ctx, cluster := startCluster(t)
+	const bound = 100 * time.Millisecond
+	var loadedAt atomic.Pointer[time.Time]
+	delayFirstPage := func(ctx context.Context, method string, request, reply any, connection *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		if method == pb.KV_Range_FullMethodName && loadedAt.Load() == nil {
+			time.Sleep(bound)
+			loadedAt.Store(new(time.Now()))
+		}
+		return invoke(ctx, method, request, reply, connection, options...)
+	}
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(delayFirstPage)}
+	connection, err := concur.Connect(ctx, clientv3.Config{Endpoints: cluster.Endpoints, DialOptions: options})
+	check(t, err)
+	defer connection.Close()
+	store, err := connection.Namespace(ctx, "default")
+	check(t, err)
+
+	cache, err := concur.NewCache(ctx, store, "p/", concur.CacheOptions{StalenessMax: bound})
+	check(t, err)
+	if age := cache.Age(); age > time.Since(*loadedAt.Load()) {
+		t.Errorf("the new cache is %v old, so its age counts from before its load", age)
+	}
 }
 
 // A silentWatch drops all events, like a member that is cut off.

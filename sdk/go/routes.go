@@ -5,6 +5,9 @@ import (
 	"hash/crc32"
 	"slices"
 	"strings"
+	"time"
+
+	"concur/adminpb"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -22,6 +25,9 @@ type versionedRoutes struct {
 	version []uint64
 	// isStale is true unless a quorum of the directory has confirmed them.
 	isStale bool
+	// shards has each shard's location at requestedAt.
+	shards      map[string]*adminpb.LocateResponse
+	requestedAt time.Time
 }
 
 // sharesRoute reports whether both maps have a route with the same shards.

@@ -27,10 +27,12 @@ type sharedTransport struct {
 	router *namespaceRouter
 	// token is from the latest login. clientv3 attaches it only on its own connections.
 	token atomic.Pointer[string]
+	// borrowCount counts the tokens that a shard has taken from others since it last served a request.
+	borrowCount atomic.Int32
 }
 
 // call makes one attempt. Before that, it may pass a few members without a leader, and non-members behind a proxy.
-func (t *sharedTransport) call(ctx context.Context, g *group, method string, request, reply any, isWeak bool, send func(context.Context, *grpc.ClientConn) error) error {
+func (t *sharedTransport) call(ctx context.Context, g *group, method string, request, reply any, isWeak bool, send func(context.Context, *link) error) error {
 	ctx, cancel := untilEnded(ctx, g.ctx)
 	defer cancel()
 	login, isLogin := request.(*pb.AuthenticateRequest)
@@ -57,7 +59,7 @@ func (t *sharedTransport) call(ctx context.Context, g *group, method string, req
 		attempt, asksForLeader := requireLeader(ctx, chosen, needsLeader && hasOtherMember && refusalCount < voterCount)
 		mayAbandon := isRepeatable && (hasOtherMember || isWeak || isRead)
 		isBad := func() bool { return chosen.isHung() || !isLockCall && chosen.isCutOff(located) }
-		err = chosen.supervise(attempt, located.name, mayAbandon, isBad, func(ctx context.Context) error { return send(ctx, chosen.ClientConn) })
+		err = chosen.supervise(attempt, located.name, mayAbandon, isBad, func(ctx context.Context) error { return send(ctx, chosen) })
 		if asksForLeader && rejectionOf(err) != nil && CauseOf(err) == causeNoLeader {
 			continue
 		}
@@ -70,6 +72,9 @@ func (t *sharedTransport) call(ctx context.Context, g *group, method string, req
 			t.warnOfSpreading(chosen.endpoint)
 		}
 
+		if err == nil {
+			t.borrowCount.Store(0)
+		}
 		if isLogin && login.Name == t.user() && (err == nil || CauseOf(err) == causeAuthDisabled) {
 			t.token.Store(new(reply.(*pb.AuthenticateResponse).Token))
 		}

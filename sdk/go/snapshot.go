@@ -12,12 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const (
-	firstPageKeys, pageKeysMax = 16, 10_000
-	pageGrowthMax              = 4
-	targetPageBytes            = 1 << 20
-)
-
 // completeSnapshot makes the reads that Lock has omitted. The context must have recorded the stores' histories.
 func completeSnapshot(ctx context.Context, parts []*partState) error {
 	return forEach(ctx, len(parts), len(parts), func(ctx context.Context, index int) error {
@@ -37,6 +31,9 @@ func (p *partState) readPages(ctx context.Context, query *pb.RangeRequest) (whol
 	next := proto.CloneOf(query)
 	next.Revision, next.Serializable = p.result.Revision, false
 	isPaged := rangeQuery{query}.isInKeyOrder()
+	if isPaged {
+		ctx = withPageBytes(ctx, roundBytes)
+	}
 
 	for pageKeys := int64(firstPageKeys); ; {
 		if isPaged && query.Limit > 0 {
@@ -67,8 +64,7 @@ func (p *partState) readPages(ctx context.Context, query *pb.RangeRequest) (whol
 		} else {
 			next.Key = append(last, 0)
 		}
-		fittingKeys := int64(len(page.Kvs)) * targetPageBytes / int64(proto.Size(page))
-		pageKeys = max(min(fittingKeys, pageKeys*pageGrowthMax, pageKeysMax), 1)
+		pageKeys = nextPageKeys(page.Kvs, roundBytes)
 	}
 }
 

@@ -5,7 +5,6 @@ package concur
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -232,7 +231,7 @@ func (p *partState) begin(ctx context.Context, mustBeRecent bool) (*ticket, erro
 
 // beginAll gives each part its first ticket. It waits through outages.
 func beginAll(ctx context.Context, parts ...*partState) error {
-	return forEach(ctx, len(parts), len(parts), func(ctx context.Context, index int) (err error) {
+	return forEachInRound(ctx, len(parts), len(parts), func(ctx context.Context, index int) (err error) {
 		for p := parts[index]; ; {
 			if p.firstTicket, err = p.begin(ctx, false); err == nil {
 				return nil
@@ -275,16 +274,14 @@ func (d networkDriver) ticket(home *partState, mustBeRecent bool) (*ticket, erro
 func sendAll(ctx context.Context, calls []*call) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var group sync.WaitGroup
-	for _, call := range calls {
-		group.Go(func() {
-			call.send(ctx)
-			if call.method == txnpb.Transactions_AwaitTurn_FullMethodName && call.verdict() == errConditionFailed {
-				cancel()
-			}
-		})
-	}
-	group.Wait()
+	forEachInRound(ctx, len(calls), len(calls), func(ctx context.Context, index int) error {
+		call := calls[index]
+		call.send(ctx)
+		if call.method == txnpb.Transactions_AwaitTurn_FullMethodName && call.verdict() == errConditionFailed {
+			cancel()
+		}
+		return nil
+	})
 }
 
 // sleep returns false if the context ends.
