@@ -10,6 +10,7 @@ from ._client.blocking import Cache as Cache
 from ._client.blocking import Cluster as Cluster
 from ._client.blocking import Discovery as Discovery
 from ._client.blocking import Erasure as Erasure
+from ._client.blocking import History as History
 from ._client.blocking import Keyspace as Keyspace
 from ._client.blocking import KeyspaceWatch as KeyspaceWatch
 from ._client.blocking import Lease as Lease
@@ -46,8 +47,9 @@ from ._client.errors import Rejected as Rejected
 from ._client.errors import Stale as Stale
 from ._client.errors import Unauthenticated as Unauthenticated
 from ._client.errors import Unavailable as Unavailable
+from ._client.events import Event as Event
+from ._client.events import ShardEvent as ShardEvent
 from ._client.keyspace import KeyspaceTxnResult as KeyspaceTxnResult
-from ._client.keyspace_watch import ShardEvent as ShardEvent
 from ._client.lock import FencingToken as FencingToken
 from ._client.messages import Compare as Compare
 from ._client.messages import Delete as Delete
@@ -63,7 +65,6 @@ from ._client.profile import Profile as Profile
 from ._client.range_merge import KeyspaceRangeResult as KeyspaceRangeResult
 from ._client.receipts import ReceiptStatus as ReceiptStatus
 from ._client.receipts import RemainingCopy as RemainingCopy
-from ._client.streams import Event as Event
 from ._client.streams import Leader as Leader
 from ._client.tracked_part import Entry as Entry
 from ._client.transaction import TransactionResult as TransactionResult

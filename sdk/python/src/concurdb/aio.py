@@ -7,6 +7,7 @@ from ._client.cache import Cache
 from ._client.cluster import Cluster
 from ._client.discovery import Discovery, Registration
 from ._client.erasure import Erasure
+from ._client.history import History
 from ._client.keyspace import Keyspace
 from ._client.keyspace_watch import KeyspaceWatch
 from ._client.lease import Lease
@@ -25,6 +26,7 @@ __all__ = [
     "Cluster",
     "Discovery",
     "Erasure",
+    "History",
     "Keyspace",
     "KeyspaceWatch",
     "Lease",

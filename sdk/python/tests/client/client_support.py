@@ -75,7 +75,7 @@ class OnLoop:
         def call(*args, **kwargs):
             args = [argument._inner if isinstance(argument, OnLoop) else argument for argument in args]
             result = asyncio.run_coroutine_threadsafe(attribute(*args, **kwargs), self._loop).result(TIMEOUT_SECONDS)
-            has_coroutines = hasattr(result, "__aenter__") or isinstance(result, (aio.Store, aio.Keyspace, aio.Pages, aio.Erasure))
+            has_coroutines = hasattr(result, "__aenter__") or isinstance(result, (aio.Store, aio.Keyspace, aio.Pages, aio.History, aio.Erasure))
             return OnLoop(result, self._loop) if has_coroutines else result
 
         return call
@@ -85,6 +85,9 @@ class OnLoop:
 
     def __exit__(self, *error):
         return self.__aexit__(*error)
+
+    def __iter__(self):
+        return self
 
     def __next__(self):
         try:

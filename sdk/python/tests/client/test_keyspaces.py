@@ -51,28 +51,28 @@ def test_strong_range_takes_two_rounds_without_locks(players, writer, node):
         return len(node.requests)
 
     def write_another_key(request):
-        if b"concur-revalidate" in request:
+        if b"revalidate" in request:
             writer.txn(success=[Put(f"eu/x{number}", "") for number in range(10)])
 
     players.range(prefix="eu/")
-    assert count_requests(prefix="eu/") == 6
-    assert count_requests(prefix="eu/", level="eventual") == 3
+    assert count_requests(prefix="eu/") == 2
+    assert count_requests(prefix="eu/", level="eventual") == 1
     assert count_requests(prefix="eu/{ada}/") == 1
     node.on_request = write_another_key
     assert players.range("eu/0", "eu/a").count == 15
-    assert not node.times(b"txn/lock")
+    assert not node.times(b"lock")
 
 
 @pytest.mark.parametrize("options", [{}, {"limit": 1}, {"keys_only": True}, {"count_only": True}])
 def test_strong_range_is_repeated_with_locks_after_a_change(players, writer, node, options):
     def create_and_delete_key(request):
-        if b"concur-revalidate" in request:
+        if b"revalidate" in request:
             writer.put("eu/brief", "")
             writer.delete("eu/brief")
 
     node.on_request = create_and_delete_key
     assert players.range(prefix="eu/", **options).count == 15
-    assert node.times(b"txn/lock")
+    assert node.times(b'"lock"')
 
 
 def test_ranges_are_ordered_and_limited(players):
@@ -129,7 +129,7 @@ def test_pages_keep_their_revisions_through_writes_and_errors(players, writer, n
 def test_one_tag_needs_one_request(players, node):
     result = players.txn([Compare.version("eu/{a}1", "==", 0)], [Range(prefix="eu/{a}"), Put("eu/{a}1", ""), Put("eu/{a}2", "")])
     assert result and result.reads[0].count == 0 and players.range(prefix="eu/{a}").count == 2
-    assert len(node.times(b"/v3/kv/")) == 2 and len(node.times(b"admin/locate")) == 1
+    assert len(node.times(b"/v3/kv/")) == 2 and not node.times(b"admin/locate")
 
 
 def test_transaction_merges_reads_and_attaches_a_lease(players):

@@ -93,11 +93,11 @@ def test_erase_warns_of_a_missing_deadline(store, node):
         store.erase(prefix="eu/{x}/", dry_run=True)
         store.erase(prefix="absent/", within=0, history_only=True)
         # The warning precedes the request, so a program that makes it an error keeps its history.
-        with pytest.raises(UserWarning, match="whole history"):
+        with pytest.raises(UserWarning, match="lagging watches"):
             store.erase(prefix="eu/{x}/")
     assert store.get("eu/{x}/name")
 
-    with pytest.warns(UserWarning, match="whole history"):
+    with pytest.warns(UserWarning, match="lagging watches"):
         erasure = store.erase(prefix="eu/{x}/")
     assert erasure.count == 1
     erasure.wait(TIMEOUT_SECONDS)

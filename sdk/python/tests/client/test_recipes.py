@@ -36,7 +36,7 @@ def outage(node, store):
 
 
 def test_cache_loads_all_pages_and_follows_changes(store, direct, monkeypatch):
-    monkeypatch.setattr("concurdb._client.cache.PAGE_KEYS", 2)
+    monkeypatch.setattr("concurdb._client.range_merge.FIRST_PAGE_KEYS", 2)
     direct.txn(success=[Put(key, "1") for key in ("p/a", "p/b", "p/c", "q")])
     with store.cache("p/", staleness_max=600) as cache:
         assert cache.entries() == {b"p/a": b"1", b"p/b": b"1", b"p/c": b"1"}

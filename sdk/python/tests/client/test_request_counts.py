@@ -44,12 +44,15 @@ def test_get_many_makes_one_request_for_each_batch_of_each_store(layout, node, s
         (store, 130, [2, 0, 1]),
         (per_key, 100, [1, 0, 0]),
         (per_key, 2, [0, 2, 1]),
-        (keyspace, 100, [2, 0, 2]),
+        (keyspace, 100, [0, 0, 0]),
     ]:
         node.reset()
         values = run_function(target, lambda txn, keys=KEYS[:key_count]: txn.get_many(keys))
         assert values == [key.encode() if key in KEYS[:99] else None for key in KEYS[:key_count]]
         assert count(node, "kv/txn", "kv/range", "txn/lock") == counts
+
+    # The keyspace's shards share their requests.
+    assert count(node, '"txn":', '"range":', '"lock":') == [1, 0, 1]
 
 
 @pytest.mark.parametrize("namespace", ["default", "per-key"])

@@ -12,6 +12,7 @@ from . import cache as _cache
 from . import cluster as _cluster
 from . import discovery as _discovery
 from . import erasure as _erasure
+from . import history as _history
 from . import keyspace as _keyspace
 from . import keyspace_watch as _keyspace_watch
 from . import lease as _lease
@@ -21,6 +22,7 @@ from . import store as _store
 from . import streams as _streams
 from . import transaction as _transaction
 from . import txn_function as _txn_function
+from .events import Event, ShardEvent
 from .messages import Data, Duration, KeyValue, Txn
 from .profile import Profile
 from .runtime import ThreadRuntime, run_blocking
@@ -260,6 +262,22 @@ class Pages:
             raise StopIteration from None
 
 
+class History[E: Event]:
+    __doc__ = _history.History.__doc__
+
+    def __init__(self, inner: _history.History[E]) -> None:
+        self._inner = inner
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> E:
+        try:
+            return run_blocking(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
 class Store:
     """A key-value namespace, for any number of threads. Text is stored as UTF-8, results are bytes, and times are seconds or a `timedelta`.
 
@@ -284,13 +302,16 @@ class Store:
     get = _blocking(_store.Store.get)
     range = _blocking(_store.Store.range)
     pages = _wrapping(_store.Store.pages, Pages)
+    history = _wrapping(_store.Store.history, History[Event])
+    get_at = _blocking(_store.Store.get_at)
+    range_at = _blocking(_store.Store.range_at)
     put = _blocking(_store.Store.put)
     delete = _blocking(_store.Store.delete)
     delete_range = _blocking(_store.Store.delete_range)
     erase = _wrapping(_store.Store.erase, Erasure)
     txn = _blocking(_store.Store.txn)
     compact = _blocking(_store.Store.compact)
-    watch = _wrapping(_store.Store.watch, Stream[_streams.Event])
+    watch = _wrapping(_store.Store.watch, Stream[Event])
     cache = _wrapping(_store.Store.cache, Cache)
     register = _wrapping(_store.Store.register, Registration)
     discover = _wrapping(_store.Store.discover, Discovery)
@@ -305,7 +326,7 @@ class Store:
     call = _blocking(_store.Store.call)
 
 
-class KeyspaceWatch(Stream[_keyspace_watch.ShardEvent]):
+class KeyspaceWatch(Stream[ShardEvent]):
     __doc__ = _keyspace_watch.KeyspaceWatch.__doc__
     _inner: _keyspace_watch.KeyspaceWatch
 
@@ -337,6 +358,9 @@ class Keyspace:
     range = _blocking(_keyspace.Keyspace.range)
     txn = _blocking(_keyspace.Keyspace.txn)
     pages = _wrapping(_keyspace.Keyspace.pages, Pages)
+    history = _wrapping(_keyspace.Keyspace.history, History[ShardEvent])
+    get_at = _blocking(_keyspace.Keyspace.get_at)
+    range_at = _blocking(_keyspace.Keyspace.range_at)
     watch = _wrapping(_keyspace.Keyspace.watch, KeyspaceWatch)
     lock = _wrapping(_keyspace.Keyspace.lock, Lock)
     check = _blocking(_keyspace.Keyspace.check)

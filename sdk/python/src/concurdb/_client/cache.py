@@ -15,7 +15,7 @@ from .lineage import DENIAL_DELAY_SECONDS, Lineage, is_denial, is_outage, start_
 from .messages import Data, Duration, Range, check_seconds, encode_range, step_span, to_bytes
 from .participant import Participant
 from .prefix_copy import CopyView, PrefixCopy
-from .range_merge import PAGE_KEYS, Pages
+from .range_merge import Pages
 from .read_tokens import TokenTracker
 from .runtime import now
 from .status import Code
@@ -83,6 +83,11 @@ class Cache(CacheView):
         await start_job(lineage.context, updater.connect)
         cache = cls(updater.copy, staleness_max, prefix, degrade)
         updater.copy.start(cache, updater.update)
+        try:
+            await updater.await_freshness()
+        except BaseException:
+            updater.copy.stop()
+            raise
         return cache
 
     async def wait_for(self, revision: int, timeout: Duration = math.inf) -> bool:
@@ -118,6 +123,7 @@ class _Updater:
         self.copy = PrefixCopy(lineage.context)
         self._size_bytes, self._needs_load, self._needs_history = 0, True, True
         self._watch: Watch | None = None
+        self._has_summary = False
 
     async def connect(self) -> Watch:
         if self._needs_history or self._store.router.is_replaced:
@@ -127,9 +133,15 @@ class _Updater:
             self._needs_load = self._needs_history = True
         if self._needs_load:
             await self._load()
-        watch = Watch(self._store.router, self._store.tokens, self._selection, self.copy.revision + 1)
+        watch = Watch(self._store.router, self._store.tokens, self._selection, self.copy.revision + 1, needs_authors=False)
         self._watch = await watch._connect()
         return watch
+
+    async def await_freshness(self) -> None:
+        """The age of a load counts from its first page, so a slow load needs a confirmation. An outage ends the wait."""
+        copy = self.copy
+        if now() - copy.confirmed_at > self._interval:
+            await copy.wait_until(lambda: self._has_summary or copy.last_error is not None, self._lineage.context.timeout)
 
     async def update(self) -> None:
         try:
@@ -146,8 +158,8 @@ class _Updater:
 
     async def _load(self) -> None:
         """Readers keep the old entries meanwhile."""
-        sent_at, query = now(), Range(prefix=self._prefix, limit=PAGE_KEYS)
-        pages = await Pages._open(self._store.router.context, query, {self._store: step_span(query)}, "strong")
+        sent_at, query = now(), Range(prefix=self._prefix)
+        pages = await Pages._open(self._store.router.context, query, {self._store: step_span(query)}, "strong", page_keys=None)
         entries: dict[bytes, bytes] = {}
         size_bytes = 0
         async for page in pages:
@@ -171,13 +183,16 @@ class _Updater:
                 return
 
             self._confirm(summary.revision, summary.sent_at)
+            if not self._has_summary:
+                self._has_summary = True
+                self.copy.notify()
             await self._apply_events(watch, summary.sent_at + self._interval, None)
 
     async def _read_summary(self) -> _Summary:
         sent_at, cached_revision = now(), self.copy.revision
         newest_key = {"limit": 1, "keys_only": True, "sort_target": "MOD", "sort_order": "DESCEND"}
         message = {**self._selection, **newest_key, "min_mod_revision": cached_revision + 1}
-        result = Range().decode(await self._store.read_message(message))
+        result = await self._store.range_call(message).send()
         self._check_history(result.revision)
 
         last_mod_revision = result.items[0].mod_revision if result else cached_revision

@@ -22,7 +22,7 @@ from .status import Json, with_cause
 _WITHIN_MAX = timedelta(days=366)
 _PARALLEL_SHARDS_MAX = 16
 _HISTORY_WARNING = (
-    "without `within`, `erase` discards the store's whole history, so its paged reads and lagging watches fail. "
+    "without `within`, `erase` makes the store's paged reads and lagging watches fail. "
     "Pass a deadline such as `within=86_400`, or `within=0` if you mean that"
 )
 # It omits the key, which may be personal data.

@@ -89,7 +89,7 @@ class Connection:
     """One request at a time. Any thread or task may close it. A read that times out or is cancelled loses nothing."""
 
     def __init__(self, runtime: Runtime, address: Address, stream: socket.socket) -> None:
-        self.address, self.sent_at = address, 0.0
+        self.address, self.sent_at, self.opened_at = address, 0.0, now()
         self._runtime, self._socket, self._pid = runtime, stream, os.getpid()
         self._is_busy = self._is_closed = False
         # The namespace of which the node at the other end has confirmed that it is a member.

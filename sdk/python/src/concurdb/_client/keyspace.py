@@ -5,14 +5,16 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from .._error import ConcurError
 from .discovery import Discovery, Registration
 from .erasure import Erasure, detect_omitted_within, encode_options, erase
 from .errors import OutcomeUnknown, Rejected
+from .events import ShardEvent
 from .function_run import Split
 from .function_scope import record_writes
+from .history import History, read_at
 from .keyspace_watch import KeyspaceWatch
 from .lineage import outlast_outages, start_job
 from .lock import Lock
@@ -36,7 +38,6 @@ from .messages import (
 )
 from .named_keys import NamedKeys
 from .parallel import in_parallel
-from .range_merge import PAGE_KEYS as _PAGE_KEYS
 from .range_merge import KeyspaceRangeResult, Pages, check_page_keys, merge_results
 from .routes import parse_cursor
 from .shards import Shards
@@ -165,8 +166,8 @@ class Keyspace:
 
         whole_span = step_span(query)
         [spans] = await self._shards.split([whole_span])
-        # Otherwise every shard would send as many keys as the limit.
-        pages = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), spans, level)
+        # Without pages, every shard would send as many keys as the limit.
+        pages = await self._read_first_page(query, spans, level, page_keys=None if limit else 0)
         # A route that was added meanwhile may have half of a transaction.
         if level == "strong" and not (await pages._is_snapshot() and await self._shards.split([whole_span], confirmed=True) == [spans]):
             return await self._read_with_locks(query)
@@ -184,15 +185,57 @@ class Keyspace:
         end: Data | None = None,
         *,
         prefix: Data | None = None,
-        page_keys: int = _PAGE_KEYS,
+        page_keys: int | None = None,
         reverse: bool = False,
         keys_only: bool = False,
         level: str = "strong",
     ) -> Pages:
-        """Reads a range of any size in order, in each shard at its own instant. Each request asks a shard for `page_keys` keys, so a page can be larger."""
-        query = Range(key, end, prefix=prefix, limit=check_page_keys(page_keys), reverse=reverse, keys_only=keys_only)
+        """Reads a range of any size in order, in each shard at its own instant.
+
+        The pages grow to some megabytes. With `page_keys`, each request asks a shard for that many keys, so a page can be larger.
+        """
+        query = Range(key, end, prefix=prefix, reverse=reverse, keys_only=keys_only)
         [spans] = await self._shards.split([step_span(query)])
-        return await self._read_first_page(query, spans, level)
+        return await self._read_first_page(query, spans, level, check_page_keys(page_keys))
+
+    async def history(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        keys_only: bool = False,
+    ) -> History[ShardEvent]:
+        """Returns past changes, like `Store.history`. Each shard resolves the times by itself."""
+        [split] = await self._split([select_span(key, end, prefix)], confirmed=True)
+        return await History._open(self._context, split, since, until, keys_only, ShardEvent)
+
+    async def get_at(self, time: datetime, key: Data) -> KeyValue | None:
+        """Reads a key as it was at a time, like `Store.get_at`."""
+        return await (await self._open_shard(key)).get_at(time, key)
+
+    async def range_at(
+        self,
+        time: datetime,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        keys_only: bool = False,
+        per_shard: bool = False,
+    ) -> RangeResult:
+        """Reads keys as they were at a time, like `Store.range_at`.
+
+        Keys in several shards need `per_shard`. Each shard then resolves the time by itself, so the result may have half of a transaction.
+        """
+        [split] = await self._split([select_span(key, end, prefix)], confirmed=True)
+        if len(split) > 1 and not per_shard:
+            raise ValueError(
+                f"the keys are in {len(split)} shards, which share no instant in the past; pass per_shard=True, which may show half of a transaction"
+            )
+        return await read_at(self._context, split, time, keys_only)
 
     async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
@@ -329,9 +372,9 @@ class Keyspace:
         [result] = (await self.txn(success=[query])).reads or []
         return result
 
-    async def _read_first_page(self, query: Range, spans: dict[str, Span], level: str) -> Pages:
+    async def _read_first_page(self, query: Range, spans: dict[str, Span], level: str, page_keys: int | None) -> Pages:
         stores = await self._shards.open(spans)
-        return await Pages._open(self._context, query, {stores[name]._participant: span for name, span in spans.items()}, level)
+        return await Pages._open(self._context, query, {stores[name]._participant: span for name, span in spans.items()}, level, page_keys)
 
 
 async def _run_in_one_shard(parts: dict[Store, Txn]) -> TransactionResult:

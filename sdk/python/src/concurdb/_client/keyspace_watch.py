@@ -10,26 +10,20 @@ from functools import partial
 from typing import Self
 
 from .errors import NamespaceReplaced, PermissionDenied, Unauthenticated, Unavailable
+from .events import ShardEvent, in_shard
 from .messages import Duration, Span, encode_range
 from .parallel import in_parallel
 from .routes import Cursor, Position
 from .runtime import Signal, now
 from .shards import Shards
 from .status import Code
-from .streams import Event, Stream, Watch
+from .streams import Stream, Watch
 
 # How often a watch that reaches beyond one route looks for new routes.
 _ROUTE_CHECK_SECONDS = 5.0
 # A new route gets its users only after it has started.
 _NEW_ROUTE_REFUSALS_MAX = 24
 _CLOSE_CHECK_SECONDS = 1.0
-
-
-@dataclass(frozen=True, slots=True)
-class ShardEvent(Event):
-    """A change of a keyspace's key. Its revision is that of the namespace `shard`."""
-
-    shard: str
 
 
 @dataclass(slots=True)
@@ -153,11 +147,7 @@ class _Feed:
             return
         watch, position = source.watch, self.positions[name]
         await watch._advance(math.inf)
-        events = [
-            ShardEvent(event.key, event.value, event.revision, event.version, event.lease, event.previous, name)
-            for index, event in enumerate(watch._items)
-            if (event.revision, index) >= position
-        ]
+        events = [in_shard(event, name) for index, event in enumerate(watch._items) if (event.revision, index) >= position]
         watch._items.clear()
         if events:
             source.last_event, source.taken = events[-1], Signal(self._context.runtime)

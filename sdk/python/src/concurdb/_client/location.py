@@ -7,7 +7,6 @@ that its node is a member before it carries a key or a password.
 import contextlib
 import json
 import logging
-import math
 import re
 from dataclasses import dataclass, field
 
@@ -15,9 +14,10 @@ from .._error import ConcurError
 from .errors import NamespaceReplaced, NotFound, Rejected, Unavailable
 from .http import Address, Connection
 from .probes import PROBE_SECONDS, Prober
+from .refresher import Refresher
 from .router import Context, Node, Reply, Request, Router
-from .runtime import PerProcess, Signal, SpawnError, now
-from .status import Code, Failure
+from .runtime import now
+from .status import Code, Failure, Json
 
 # A call refreshes a location of this age in the background, and waits for the refresh of a stale one.
 _REFRESH_SECONDS, _STALE_SECONDS = 10, 30
@@ -62,11 +62,14 @@ class ClusterRouter(Router):
         self._warned_addresses: set[Address] = set()
 
     async def locate(self, namespace: str) -> Location:
-        request = Request("concur/admin/locate", {"namespace": namespace}, is_anonymous=True, referral_code=Code.NOT_FOUND)
-        reply = await self.call(request)
-        responder, listed = reply.connection.address, reply.message.get("members", [])
+        reply = await self.call(_locate_request(namespace))
         if "namespace_id" not in reply.message:
-            raise Rejected(f"{responder} is not a node of Concur")
+            raise Rejected(f"{reply.connection.address} is not a node of Concur")
+        return await self.resolve(namespace, reply.message, reply.response.metadata(b"history"), reply)
+
+    async def resolve(self, namespace: str, message: Json, history_text: str, reply: Reply) -> Location:
+        """Chooses the addresses to dial. The reply has the message, alone or among a keyspace's routes."""
+        responder, listed, request = reply.connection.address, message.get("members", []), _locate_request(namespace)
         members: dict[Address, bool] = {}
         for member in listed:
             # A URL may be unknown, or name a Unix socket.
@@ -84,11 +87,10 @@ class ClusterRouter(Router):
         self._members[namespace] = members
         known = {node.address: node for node in self.nodes}
         self.nodes = [known.get(address) or Node(address) for address in set(self.orders).union(*self._members.values())]
-        predecessor_ids = tuple(map(int, reply.message.get("predecessor_ids", ())))
-        history_text = reply.response.metadata(b"history")
+        predecessor_ids = tuple(map(int, message.get("predecessor_ids", ())))
         history = int(history_text) if history_text.isdecimal() else None
         is_provisional = history_text == "provisional"
-        return Location(int(reply.message["namespace_id"]), len(listed), members, unreachable, predecessor_ids, history, is_provisional, responder)
+        return Location(int(message["namespace_id"]), len(listed), members, unreachable, predecessor_ids, history, is_provisional, responder)
 
     async def _is_direct(self, address: Address, request: Request) -> bool:
         try:
@@ -107,12 +109,6 @@ class ClusterRouter(Router):
         self._leave(self._choose_node(False))
 
 
-@dataclass
-class _Refresh:
-    done: Signal | None = None
-    started_at: float = -math.inf
-
-
 class MemberRouter(Router):
     @classmethod
     async def open(cls, cluster: ClusterRouter, namespace: str) -> MemberRouter:
@@ -122,7 +118,9 @@ class MemberRouter(Router):
         super().__init__(cluster.context, [], namespace)
         self._cluster, self.namespace_id, self._round_trips = cluster, location.namespace_id, cluster.prober.round_trips
         self._headers = f"concur-namespace: {namespace}\r\nconcur-namespace-id: {self.namespace_id}\r\n"
-        self._refresh, self._refreshed_at = PerProcess(_Refresh), now()
+        self._refresher, self._refreshed_at = Refresher(self.context, self.relocate), now()
+        # Renews a location that is merely old. A keyspace replaces it, to look up all its current shards at once.
+        self.periodic_refresher = self._refresher
         self._located_id: int | None = self.namespace_id
         self._location, self._has_successor = location, False
         # It includes the ids that this client has followed, which a restored cluster may not list.
@@ -251,9 +249,10 @@ class MemberRouter(Router):
         if age > _REFRESH_SECONDS:
             # A proxy may have refused a confirmation only during a reload.
             self._unconfirmable.clear()
-            done = await self._start_refresh()
+            refresh = await (self._refresher if self.is_replaced else self.periodic_refresher).start()
             if age > _STALE_SECONDS:
-                await done.wait(min(PROBE_SECONDS, (deadline - now()) / 3))
+                # The shards of one call wait for the same look-up, one after the other.
+                await refresh.done.wait(min(max(refresh.started_at + PROBE_SECONDS - now(), 0), (deadline - now()) / 3))
         # A former member that is cut off would still accept writes.
         if self._has_successor:
             raise self.replacement_error()
@@ -266,28 +265,17 @@ class MemberRouter(Router):
     async def _recover(self, failure: Failure, is_repeated: bool, deadline: float) -> None:
         if is_repeated:
             self._cluster.rotate()
-        done = await self._start_refresh()
+        done = (await self._refresher.start()).done
         if failure.is_misdirected or is_repeated:
             is_fresh = await done.wait(min(PROBE_SECONDS, deadline - now()))
             # A node without a directory may not know the namespace, so its absence counts only if a member confirms it.
             if is_fresh and self._located_id != self.namespace_id and (self._located_id is not None or failure.is_misdirected):
                 raise self.replacement_error()
 
-    async def _start_refresh(self) -> Signal:
-        refresh = self._refresh.get()
-        done = refresh.done
-        if done is None or done.is_set or now() - refresh.started_at > self.context.timeout:
-            done = Signal(self.context.runtime)
-            refresh.done, refresh.started_at = done, now()
-            try:
-                self.context.runtime.spawn(self._relocate(done))
-            except SpawnError:
-                await self._relocate(done)
-        return done
-
-    async def _relocate(self, done: Signal) -> None:
+    async def relocate(self, found: Location | None = None) -> None:
+        """Updates the members, or notices a successor. It makes a look-up, unless the caller has made one."""
         try:
-            location = await self._cluster.locate(self.namespace)
+            location = found or await self._cluster.locate(self.namespace)
             self._located_id = location.namespace_id
             if self._located_id == self.namespace_id:
                 self._set_members(location)
@@ -301,7 +289,6 @@ class MemberRouter(Router):
             self._located_id = None if isinstance(error, NotFound) else self.namespace_id
         finally:
             self._refreshed_at = now()
-            done.set()
 
     def _set_members(self, location: Location) -> None:
         known = {node.address: node for node in self.nodes}
@@ -314,6 +301,10 @@ class MemberRouter(Router):
         if location != self._location:
             self._unconfirmable.clear()
         self.nodes, self._location = nodes, location
+
+
+def _locate_request(namespace: str) -> Request:
+    return Request("concur/admin/locate", {"namespace": namespace}, is_anonymous=True, referral_code=Code.NOT_FOUND)
 
 
 def check_namespace(name: str) -> str:

@@ -96,9 +96,7 @@ class Range:
         return encode_range(self.key, self.end, self.prefix) | options | ({"sort_order": "DESCEND"} if self.reverse else {})
 
     def decode(self, message: Json) -> RangeResult:
-        # The keys of a packed response are already decoded.
-        items = message.get("items") or [decode_key_value(item) for item in message.get("kvs", ())]
-        return RangeResult(items, int(message.get("count", 0)), message.get("more", False), decode_revision(message))
+        return decode_range(message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +113,8 @@ class Put:
     def encode(self) -> Json:
         if not isinstance(self.lease, int):
             raise TypeError(f"lease must be a number, such as `lease.id`, not {type(self.lease).__name__}")
-        return _omit_defaults(key=encode_data(self.key), value=encode_data(self.value), lease=self.lease, prev_kv=self.previous)
+        # The router encodes the value, which it can do faster for a large one.
+        return _omit_defaults(key=encode_data(self.key), value=to_bytes(self.value), lease=self.lease, prev_kv=self.previous)
 
     def decode(self, message: Json) -> PutResult:
         return PutResult(decode_revision(message), decode_previous(message))
@@ -268,9 +267,16 @@ def encode_range(key: Data | None, end: Data | None, prefix: Data | None) -> Jso
     return {"key": encode_data(span.key)} | _omit_defaults(range_end=encode_data(span.end))
 
 
+def decode_range(message: Json) -> RangeResult:
+    # The keys of a packed response are already decoded.
+    items = message.get("items") or [decode_key_value(item) for item in message.get("kvs", ())]
+    return RangeResult(items, int(message.get("count", 0)), message.get("more", False), decode_revision(message))
+
+
 def decode_key_value(message: Json) -> KeyValue:
-    numbers = [int(message.get(name, 0)) for name in ("version", "create_revision", "mod_revision", "lease")]
-    return KeyValue(a2b_base64(message["key"]), a2b_base64(message.get("value", "")), *numbers)
+    get = message.get
+    key, value = a2b_base64(message["key"]), a2b_base64(get("value", ""))
+    return KeyValue(key, value, int(get("version", 0)), int(get("create_revision", 0)), int(get("mod_revision", 0)), int(get("lease", 0)))
 
 
 def decode_previous(message: Json) -> KeyValue | None:

@@ -32,7 +32,8 @@ def parse_packed_range(body: bytearray) -> Json:
     end = line_end + _KEY_COUNT_BYTES
     key_count = int.from_bytes(body[line_end:end], "little")
 
-    data, items = bytes(body), []
+    # Slices of bytes are the fastest for many keys, but they would copy a single large value twice.
+    data, items = memoryview(body) if key_count == 1 else bytes(body), []
     unpack, numbers_bytes = _NUMBERS.unpack_from, _NUMBERS.size
     last_start = len(data) - numbers_bytes
     while end <= last_start:
@@ -42,8 +43,8 @@ def parse_packed_range(body: bytearray) -> Json:
         end = value_start + value_bytes
 
         item = object.__new__(KeyValue)
-        _set_key(item, data[key_start:value_start])
-        _set_value(item, data[value_start:end])
+        _set_key(item, bytes(data[key_start:value_start]))
+        _set_value(item, bytes(data[value_start:end]))
         _set_version(item, version)
         _set_create_revision(item, create_revision)
         _set_mod_revision(item, mod_revision)

@@ -7,8 +7,10 @@ from .._error import ConcurError
 from .coordinator import Answer, Call, Outcome
 from .errors import NamespaceReplaced, OutcomeUnknown, Rejected, Unavailable
 from .location import MemberRouter
-from .messages import Range, RangeResult, Txn, select_span
+from .messages import Range, RangeResult, Txn, decode_range, select_span
+from .page_size import ROUND_BYTES, next_page_keys, page_header
 from .read_tokens import TokenTracker, decode_history
+from .rounds import StoreCall
 from .router import Effect, Reply
 from .runtime import PerProcess, now
 from .status import Code, Json
@@ -18,7 +20,8 @@ _SNAPSHOT_LEVEL, _RESPONSE_LIMIT_LEVEL = 6, 7
 # Larger values are better read singly, because a member streams those answers.
 _BATCH_LIMIT_HEADER = f"grpc-metadata-concur-response-bytes-max: {1 << 20}\r\n"
 _TICKET_REUSE_SECONDS = 10
-_FIRST_PAGE_KEYS, _PAGE_KEYS_MAX, _PAGE_GROWTH_MAX, _PAGE_BYTES = 16, 10_000, 4, 1 << 20
+# A snapshot is read in pages only if it is large, which may be because its values are.
+_FIRST_PAGE_KEYS = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,30 +56,42 @@ class Participant:
         seconds_max = _TICKET_REUSE_SECONDS if is_home or not ticket.has_snapshots else math.inf
         return ticket if now() - ticket.requested_at < seconds_max else None
 
-    async def begin(self, is_function: bool, deadline: float) -> Ticket:
+    def begin_call(self, is_function: bool, deadline: float) -> StoreCall[Ticket]:
         """A function needs no scope, but it needs guards, which earlier releases would ignore."""
-        outdated = Rejected(f"`run` needs feature level {_SNAPSHOT_LEVEL}; upgrade every member first", Code.FAILED_PRECONDITION, "NOT_READY")
-        try:
-            message, _, sent_at, _ = await self.tokens.send("concur/txn/begin", {"any_namespace": is_function}, Effect.NONE, deadline)
-        except ConcurError as error:
+
+        def outdated_error() -> ConcurError:
+            return Rejected(f"`run` needs feature level {_SNAPSHOT_LEVEL}; upgrade every member first", Code.FAILED_PRECONDITION, "NOT_READY")
+
+        def decode(reply: Reply) -> Ticket:
+            message, feature_level = reply.message, reply.message.get("feature_level", 0)
+            if is_function and feature_level < _SNAPSHOT_LEVEL:
+                raise self.with_name(outdated_error())
+            self.ticket = ticket = Ticket(message["ticket"], feature_level, message.get("per_key", False), "scope" in message, reply.sent_at)
+            return ticket
+
+        def decode_error(error: ConcurError) -> Ticket:
             self.ticket = None
             needs_scope = isinstance(error, Rejected) and error.reason == "NOT_READY"
-            raise self.with_name(outdated if is_function and needs_scope else error) from None
+            raise self.with_name(outdated_error() if is_function and needs_scope else error) from None
 
-        feature_level = message.get("feature_level", 0)
-        if is_function and feature_level < _SNAPSHOT_LEVEL:
-            raise self.with_name(outdated)
-        self.ticket = ticket = Ticket(message["ticket"], feature_level, message.get("per_key", False), "scope" in message, sent_at)
-        return ticket
+        return StoreCall(self.tokens, "concur/txn/begin", {"any_namespace": is_function}, decode, deadline=deadline, decode_error=decode_error)
 
-    async def call(self, call: Call, request: Json, effect: Effect, deadline: float) -> Answer:
-        try:
-            reply = await self.tokens.send(f"concur/txn/{call.method}", request, effect, deadline)
-        except ConcurError as error:
+    def step_call(self, call: Call, request: Json, effect: Effect, deadline: float) -> StoreCall[Answer]:
+        """It also sets the answer of `call`, which an interrupted round needs."""
+
+        def decode(reply: Reply) -> Answer:
+            call.answer = self._decode_answer(call, reply)
+            return call.answer
+
+        def decode_error(error: ConcurError) -> Answer:
             # Later transactions then fail before they lock anything elsewhere.
             self.ticket = None
-            return _decode_error(call, error)
+            call.answer = _decode_error(call, error)
+            return call.answer
 
+        return StoreCall(self.tokens, f"concur/txn/{call.method}", request, decode, effect, deadline=deadline, decode_error=decode_error)
+
+    def _decode_answer(self, call: Call, reply: Reply) -> Answer:
         outcome = _decode_outcome(call.method, reply.message)
         if outcome is Outcome.UNKNOWN:
             self.ticket = None
@@ -84,26 +99,30 @@ class Participant:
             self.ticket = replace(ticket, text=reply.message["ticket"], requested_at=reply.sent_at)
         return Answer(outcome, call.part, {**reply.message, "unconfirmed": reply.response.metadata(b"unconfirmed")})
 
-    async def read(self, query: Range, level: str = "strong") -> RangeResult:
-        return query.decode(await self.read_message(query.encode(), level))
+    def range_call(self, request: Json, level: str = "strong", headers: str = "") -> StoreCall[RangeResult]:
+        return StoreCall(self.tokens, "kv/range", request, self._decode_range, level=level, headers=headers)
 
-    async def read_batch(self, queries: list[Range]) -> list[RangeResult]:
-        """Makes strong reads at one instant. Raises `Rejected` if their answer is large."""
-        reply = await self.tokens.call("kv/txn", Txn(success=queries).encode(), Effect.NONE, headers=_BATCH_LIMIT_HEADER)
-        responses = zip(queries, self._check_history(reply)["responses"], strict=True)
-        return [query.decode(response["response_range"]) for query, response in responses]
+    def ranges_call(self, queries: list[Range]) -> StoreCall[list[RangeResult] | None]:
+        """Makes strong reads at one instant. Its result is None if the store refuses several reads, as it does if their answer is large."""
 
-    async def revalidate(self, query: Range, revision: int) -> bool:
-        """Returns whether the store confirms that no key of the range has been written or deleted since the revision."""
-        # A member that ignores the header then sends no keys.
-        request = replace(query, count_only=True).encode()
-        reply = await self.tokens.call("kv/range", request, Effect.NONE, headers=f"grpc-metadata-concur-revalidate: {revision}\r\n")
-        return query.decode(self._check_history(reply)).revision == revision
+        def decode(reply: Reply) -> list[RangeResult]:
+            if len(queries) == 1:
+                return [self._decode_range(reply)]
+            responses = zip(queries, self.check_history(reply)["responses"], strict=True)
+            return [query.decode(response["response_range"]) for query, response in responses]
 
-    async def read_message(self, request: Json, level: str = "strong") -> Json:
-        return self._check_history(await self.tokens.call("kv/range", request, Effect.NONE, level))
+        def decode_error(error: ConcurError) -> None:
+            if not isinstance(error, Rejected):
+                raise error
 
-    def _check_history(self, reply: Reply) -> Json:
+        if len(queries) == 1:
+            return StoreCall(self.tokens, "kv/range", queries[0].encode(), decode)
+        return StoreCall(self.tokens, "kv/txn", Txn(success=queries).encode(), decode, headers=_BATCH_LIMIT_HEADER, decode_error=decode_error)
+
+    def _decode_range(self, reply: Reply) -> RangeResult:
+        return decode_range(self.check_history(reply))
+
+    def check_history(self, reply: Reply) -> Json:
         """Fails in another history than that of the earlier calls, because revisions repeat there."""
         if decode_history(reply) not in (None, self.tokens.history):
             self.router.is_replaced = True
@@ -119,20 +138,22 @@ class Participant:
         """Reads a range of any size from the history. Each page has its own timeout."""
         span, limit = select_span(query.key, query.end, query.prefix), query.limit if query.limit > 0 else 1 << 63
         query = replace(query, key=span.key, end=span.end or None, prefix=None, revision=revision, limit=min(limit, _FIRST_PAGE_KEYS))
-        page = await self.read(query)
+        page = await self._read_page(query)
         items, count = list(page), page.count
 
         while page.more and page.items and len(items) < limit:
-            page_bytes = sum(len(item.key) + len(item.value) for item in page)
-            page_keys = min(max(len(page) * _PAGE_BYTES // page_bytes, 1), len(page) * _PAGE_GROWTH_MAX, _PAGE_KEYS_MAX)
+            page_keys = next_page_keys(page.items, ROUND_BYTES)
             query = replace(query, end=items[-1].key) if query.reverse else replace(query, key=items[-1].key + b"\0")
             try:
-                page = await self.read(replace(query, limit=min(page_keys, limit - len(items))))
+                page = await self._read_page(replace(query, limit=min(page_keys, limit - len(items))))
             except Rejected:
                 # Large values after small ones can exceed the size limit.
-                page = await self.read(replace(query, limit=min(_FIRST_PAGE_KEYS, limit - len(items))))
+                page = await self._read_page(replace(query, limit=min(_FIRST_PAGE_KEYS, limit - len(items))))
             items += page
         return RangeResult(items, count, page.more, revision)
+
+    async def _read_page(self, query: Range) -> RangeResult:
+        return await self.range_call(query.encode(), headers=page_header(ROUND_BYTES)).send()
 
     def is_same_namespace(self, other: Participant) -> bool:
         """A program may open a namespace twice. Two clusters may have the same names and ids."""

@@ -54,7 +54,8 @@ class Prober:
         pool, seconds, deadline = self._context.pool.get(), math.inf, now() + self._context.timeout
         try:
             for _ in range(_SAMPLE_COUNT):
-                connection = await pool.take(address, deadline)
+                # The first probe starts with the first call, which would otherwise wait for a new connection.
+                connection = await (pool.take if address in self.round_trips else pool.open)(address, deadline)
                 await connection.probe("", deadline)
                 seconds = min(seconds, now() - connection.sent_at)
                 pool.put_back(connection)

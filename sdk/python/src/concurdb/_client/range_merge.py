@@ -1,16 +1,20 @@
 """Merges the ranges of a keyspace's shards in key order: at once, or in `Pages`, which also serve one store."""
 
+from bisect import bisect_right
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Self
 
 from .messages import KeyValue, Range, RangeResult, Span
-from .parallel import in_parallel
+from .page_size import FIRST_PAGE_KEYS, ROUND_BYTES, next_page_keys, page_header
 from .participant import Participant
+from .rounds import send_round
 from .router import Context
 from .routes import Cursor, Position
+from .status import Json
 
-PAGE_KEYS = 256
+_key_of = attrgetter("key")
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +25,7 @@ class KeyspaceRangeResult(RangeResult):
 
 
 def merge_results(query: Range, results: Mapping[Participant, RangeResult]) -> KeyspaceRangeResult:
-    items = sorted((item for result in results.values() for item in result), key=lambda item: item.key, reverse=query.reverse)[: query.limit or None]
+    items = sorted((item for result in results.values() for item in result), key=_key_of, reverse=query.reverse)[: query.limit or None]
     count = sum(result.count for result in results.values())
     return KeyspaceRangeResult(items, count, len(items) < count and not query.count_only, 0, cursor_after(results))
 
@@ -31,14 +35,21 @@ def cursor_after(results: Mapping[Participant, RangeResult]) -> str:
     return str(Cursor(positions, {store.name: store.tokens.history for store in results}))
 
 
-def check_page_keys(page_keys: int) -> int:
-    if page_keys < 1:
+def check_page_keys(page_keys: int | None) -> int | None:
+    if page_keys is not None and page_keys < 1:
         raise ValueError(f"page_keys is {page_keys}, but must be at least 1")
     return page_keys
 
 
-async def read_shards(context: Context, queries: Mapping[Participant, Range], level: str) -> dict[Participant, RangeResult]:
-    return await in_parallel(context, lambda store: store.read(queries[store], level), queries)
+@dataclass(slots=True)
+class _Shard:
+    store: Participant
+    whole_span: Span
+    # The keys that have not been read, or None at the end.
+    unread_span: Span | None
+    buffer: list[KeyValue]
+    last_page: list[KeyValue]
+    revision: int = 0
 
 
 class Pages:
@@ -50,55 +61,92 @@ class Pages:
         revision: The revision of a store's pages. With several shards it is 0.
     """
 
-    def __init__(self, context: Context, query: Range, queries: dict[Participant, Range], level: str, first_results: dict[Participant, RangeResult]) -> None:
-        # Another member may serve a later page, and must have the first page's revision.
-        self._context, self._query, self._level = context, query, level if level == "strong" else "causal"
-        # The next request of each shard that has more keys.
-        self._queries = queries
-        self._buffers: dict[Participant, list[KeyValue]] = {store: [] for store in queries}
-        self.count = sum(result.count for result in first_results.values())
-        self.cursor = cursor_after(first_results)
-        self.revision = next(iter(first_results.values())).revision if len(first_results) == 1 else 0
-        self._first_reads = {store: (queries[store], result.revision) for store, result in first_results.items()}
-        self._accept(first_results)
+    def __init__(self, context: Context, query: Range, spans: Mapping[Participant, Span], level: str, page_keys: int | None) -> None:
+        self._context, self._query, self._level, self._page_keys = context, query, level, page_keys
+        self._shards = [_Shard(store, span, span, [], []) for store, span in spans.items()]
+        self._taken_count = 0
+        self.count, self.cursor, self.revision = 0, "", 0
 
     @classmethod
-    async def _open(cls, context: Context, query: Range, spans: Mapping[Participant, Span], level: str) -> Self:
-        queries = {store: replace(query, key=span.key, end=span.end or None, prefix=None) for store, span in spans.items()}
-        return cls(context, query, queries, level, await read_shards(context, queries, level))
+    async def _open(cls, context: Context, query: Range, spans: Mapping[Participant, Span], level: str, page_keys: int | None) -> Self:
+        """Without `page_keys` the pages grow, and with 0 there is only one. The query's limit is that of all pages, but only keeps them small."""
+        pages = cls(context, query, spans, level, page_keys)
+        results = await pages._read(pages._shards)
+        pages.count, pages.cursor = sum(result.count for result in results.values()), cursor_after(results)
+        pages.revision = pages._shards[0].revision if len(spans) == 1 else 0
+        # Another member may serve a later page, and must have the first page's revision.
+        pages._level = level if level == "strong" else "causal"
+        return pages
 
     async def _is_snapshot(self) -> bool:
         """Returns whether the shards' revisions show the range at one instant. `concur_kv::keyspace` has the argument."""
-        if len(self._first_reads) < 2:
+        if len(self._shards) < 2:
             return True
-        verdicts = await in_parallel(self._context, lambda store: store.revalidate(*self._first_reads[store]), self._first_reads)
-        return all(verdicts.values())
+
+        # A member that ignores the revalidation then sends no keys.
+        requests = {span: Range(span.key, span.end or None, count_only=True).encode() for span in {shard.whole_span for shard in self._shards}}
+        calls = {}
+        for shard in self._shards:
+            calls[shard.store] = call = shard.store.range_call(requests[shard.whole_span])
+            call.revalidates = shard.revision
+        results = await send_round(self._context, calls)
+        return all(results[shard.store].revision == shard.revision for shard in self._shards)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> list[KeyValue]:
         # Refilling only the empty buffers would cost a round for each shard.
-        queries = {store: query for store, query in self._queries.items() if len(self._buffers[store]) < query.limit}
-        self._accept(await read_shards(self._context, queries, self._level))
+        await self._read([shard for shard in self._shards if shard.unread_span and len(shard.buffer) < len(shard.last_page)])
         if not (page := self._take_page()):
             raise StopAsyncIteration
         return page
 
-    def _accept(self, results: dict[Participant, RangeResult]) -> None:
-        for store, result in results.items():
-            query = self._queries.pop(store)
-            self._buffers[store] += result.items
-            if result.more and result.items:
-                query, last = replace(query, revision=query.revision or result.revision), result.items[-1].key
-                self._queries[store] = replace(query, end=last) if query.reverse else replace(query, key=last + b"\0")
+    async def _read(self, shards: list[_Shard]) -> dict[Participant, RangeResult]:
+        bytes_max = ROUND_BYTES // max(len(shards), 1)
+        headers = "" if self._page_keys else page_header(bytes_max)
+        # Shards mostly have the same first request.
+        requests: dict[tuple[Span, int, int], Json] = {}
+        calls = {}
+        for shard in shards:
+            assert shard.unread_span is not None
+            span, limit = shard.unread_span, self._choose_limit(shard, bytes_max)
+            if (request := requests.get((span, limit, shard.revision))) is None:
+                query = replace(self._query, key=span.key, end=span.end or None, prefix=None, limit=limit, revision=shard.revision)
+                request = requests[span, limit, shard.revision] = query.encode()
+            calls[shard.store] = call = shard.store.range_call(request, self._level, headers)
+            call.is_large = limit > FIRST_PAGE_KEYS
+
+        results = await send_round(self._context, calls)
+        for shard in shards:
+            self._accept(shard, results[shard.store])
+        return results
+
+    def _choose_limit(self, shard: _Shard, bytes_max: int) -> int:
+        if self._page_keys is not None:
+            return self._page_keys
+        limit = next_page_keys(shard.last_page, bytes_max) if shard.last_page else FIRST_PAGE_KEYS
+        return min(limit, max(self._query.limit - self._taken_count, 1)) if self._query.limit else limit
+
+    def _accept(self, shard: _Shard, result: RangeResult) -> None:
+        span, shard.unread_span = shard.unread_span, None
+        shard.buffer += result.items
+        shard.last_page, shard.revision = result.items, shard.revision or result.revision
+        if span and result.more and result.items:
+            last_key = result.items[-1].key
+            shard.unread_span = Span(span.key, last_key) if self._query.reverse else Span(last_key + b"\0", span.end)
 
     def _take_page(self) -> list[KeyValue]:
         """Takes the keys that no unread key can precede."""
         reverse, page = self._query.reverse, []
-        bound = (max if reverse else min)((self._buffers[store][-1].key for store in self._queries), default=None)
-        for buffer in self._buffers.values():
-            ready = [item for item in buffer if bound is None or (item.key >= bound if reverse else item.key <= bound)]
-            page += ready
-            del buffer[: len(ready)]
-        return sorted(page, key=lambda item: item.key, reverse=reverse)
+        bound = (max if reverse else min)((shard.buffer[-1].key for shard in self._shards if shard.unread_span), default=None)
+
+        def is_beyond_bound(item: KeyValue) -> bool:
+            return bound is not None and (item.key < bound if reverse else item.key > bound)
+
+        for shard in self._shards:
+            ready_count = bisect_right(shard.buffer, False, key=is_beyond_bound)
+            page += shard.buffer[:ready_count]
+            del shard.buffer[:ready_count]
+        self._taken_count += len(page)
+        return sorted(page, key=_key_of, reverse=reverse)

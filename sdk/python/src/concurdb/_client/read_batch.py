@@ -1,13 +1,11 @@
 """`read_all` makes the reads of a transaction function, with one request for several keys of a store."""
 
-import contextlib
 from collections import defaultdict
 from collections.abc import Mapping
 
-from .errors import Rejected
 from .messages import Range, RangeResult
-from .parallel import in_parallel
 from .participant import Participant, Ticket
+from .rounds import send_round
 from .router import Context
 from .txn_driver import PLAIN_OPERATIONS_MAX
 
@@ -25,21 +23,19 @@ async def read_all(
     """Returns each read's result, and the number of answered requests."""
     results: dict[Read, RangeResult] = {}
 
-    async def send(batch: _Batch) -> None:
-        store, queries = batch[0][0], [query for _, query in batch]
-        if len(batch) == 1:
-            results[batch[0]] = await store.read(queries[0])
-            return
-        # The reads of a refused batch are repeated singly, beyond the limits of a transaction.
-        with contextlib.suppress(Rejected):
-            results.update(zip(batch, await store.read_batch(queries), strict=True))
+    async def send(batches: list[_Batch]) -> None:
+        calls = {batch: batch[0][0].ranges_call([query for _, query in batch]) for batch in batches}
+        for batch, batch_results in (await send_round(context, calls, PARALLEL_READS_MAX)).items():
+            if batch_results:
+                results.update(zip(batch, batch_results, strict=True))
 
     batches = _batch_by_store(reads, tickets)
-    await in_parallel(context, send, batches, PARALLEL_READS_MAX)
+    await send(batches)
     answered_count = sum(batch[0] in results for batch in batches)
 
+    # The reads of a refused batch are repeated singly, beyond the limits of a transaction.
     singles: list[_Batch] = [(read,) for read in reads if read not in results]
-    await in_parallel(context, send, singles, PARALLEL_READS_MAX)
+    await send(singles)
     return [results[read] for read in reads], answered_count + len(singles)
 
 

@@ -28,8 +28,8 @@ _LEVEL = re.compile(r"strong|causal|monotonic|read-your-writes|eventual|bounded=
 
 class TokenTracker:
     def __init__(self, router: Router) -> None:
-        self._router = router
-        self._slots = PerProcess(lambda: router.context.runtime.semaphore(_CALLS_MAX))
+        self.router = router
+        self.slots = PerProcess(lambda: router.context.runtime.semaphore(_CALLS_MAX))
         # Transactions across namespaces have their own, because all other calls may be waiting for their locks.
         self.transaction_slots = PerProcess(lambda: router.context.runtime.semaphore(TRANSACTIONS_MAX))
         self._tokens: set[str] = set()
@@ -42,14 +42,12 @@ class TokenTracker:
         self._folded, self._fold_started_at = "", -math.inf
 
     async def call(
-        self, path: str, message: Json, effect: Effect, level: str = "strong", other_token: str = "", headers: str = ""
+        self, path: str, message: Json, effect: Effect, level: str = "strong", other_token: str = "", headers: str = "", deadline: float | None = None
     ) -> Reply:
-        if not _LEVEL.fullmatch(level):
-            raise ValueError(f"the level is {level!r}, but must be strong, bounded=DURATION, causal, monotonic, read-your-writes or eventual")
-        slots, timeout = self._slots.get(), self._router.context.timeout
-        deadline = now() + timeout
+        slots, started_at = self.slots.get(), now()
+        deadline = deadline or started_at + self.router.context.timeout
         # A write that is sent just before its deadline would have an unknown outcome.
-        if not await slots.acquire(timeout * 0.75):
+        if not await slots.acquire(max(deadline - started_at, 0) * 0.75):
             raise Unavailable(f"the request timed out behind {_CALLS_MAX} concurrent calls of this store; make fewer at once")
         try:
             return await self.send(path, message, effect, deadline, level, other_token, headers)
@@ -81,17 +79,30 @@ class TokenTracker:
         self, sent: set[str], path: str, message: Json, effect: Effect, deadline: float, level: str, headers: str = "", other_token: str = ""
     ) -> Reply:
         sent = {*sent, other_token}
-        is_weak = level != "strong"
-        is_local = is_weak or (path == "kv/range" and self._router.has_local_reads)
-        # An empty token tells the member that this client keeps one, so that its first causal read need not be strong.
-        headers += "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""} or {""})])
-        # A local read still needs a quorum within its lease, so a member that is cut off must refuse it.
-        headers += "\r\n" if is_weak else f"\r\n{REQUIRE_LEADER}"
-        if path == "kv/range" and "range_end" in message:
-            headers += ACCEPT_PACKED_RANGE
-        reply = await self._router.call(Request(path, message, effect, headers, is_local, has_foreign_token=bool(other_token)), deadline)
+        headers += level_headers(level) + "".join([f"concur-token: {token}\r\n" for token in self.to_send(sent)])
         if path == "kv/range":
-            self._router.has_local_reads = bool(reply.response.metadata(b"local-reads"))
+            headers += ACCEPT_PACKED_RANGE
+        request = Request(path, message, effect, headers, self.is_local(path, level), has_foreign_token=bool(other_token))
+        reply = await self.router.call(request, deadline)
+        self.record_reply(path, sent, reply)
+        return reply
+
+    def for_one_request(self) -> set[str] | None:
+        """Returns the present tokens, unless they must be folded first."""
+        tokens = self._tokens.copy()
+        return tokens if not tokens or len(tokens) <= _batch_size(tokens) else None
+
+    def to_send(self, tokens: set[str]) -> list[str]:
+        # An empty token tells the member that this client keeps one, so that its first causal read need not be strong.
+        return list({*tokens, self._first_token} - {""}) or [""]
+
+    def is_local(self, path: str, level: str) -> bool:
+        """Whether the nearest member can serve a call alone."""
+        return level != "strong" or (path == "kv/range" and self.router.has_local_reads)
+
+    def record_reply(self, path: str, sent: set[str], reply: Reply) -> None:
+        if path == "kv/range":
+            self.router.has_local_reads = bool(reply.response.metadata(b"local-reads"))
         if token := reply.response.metadata(b"token"):
             self._first_token = self._first_token or token
             # In this order, another thread never sees a set that covers less.
@@ -99,7 +110,6 @@ class TokenTracker:
             self._tokens.difference_update(sent - {token})
         if self.history is None:
             self.history = decode_history(reply)
-        return reply
 
     async def synchronize(self) -> int:
         """Returns a revision that covers all tokens. An empty transaction needs no permission and no quorum."""
@@ -130,9 +140,18 @@ class TokenTracker:
         while len(tokens) > 1:
             size = max(_batch_size(tokens), 2)
             batches = [tokens[start : start + size] for start in range(0, len(tokens), size)]
-            combined = await in_parallel(self._router.context, combine, batches)
+            combined = await in_parallel(self.router.context, combine, batches)
             tokens = tuple(set(combined.values()))
         return "".join(tokens)
+
+
+def level_headers(level: str) -> str:
+    if level == "strong":
+        # A local read still needs a quorum within its lease, so a member that is cut off must refuse it.
+        return f"concur-level: strong\r\n{REQUIRE_LEADER}"
+    if not _LEVEL.fullmatch(level):
+        raise ValueError(f"the level is {level!r}, but must be strong, bounded=DURATION, causal, monotonic, read-your-writes or eventual")
+    return f"concur-level: {level}\r\n"
 
 
 def decode_history(reply: Reply) -> int | None:

@@ -6,6 +6,7 @@ import json
 import math
 import random
 import ssl
+from binascii import b2a_base64
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -18,6 +19,7 @@ from .http import Address, Connection, ConnectionPool, Response
 from .messages import encode_data
 from .packed_range import is_packed_range, parse_packed_range
 from .runtime import PerProcess, Runtime, Signal, TransportError, TransportTimeout, now
+from .shared_login import SharedLogin
 from .status import Code, Failure, Json, parse_object, parse_stream_line, with_cause
 
 # How long the first attempt waits for a connection, and a repeatable one also for its response. It doubles after each timeout.
@@ -32,10 +34,10 @@ _CANCELLED_TIMEOUT_SECONDS = 0.2
 # Round trips count in these steps, so that noise does not change the choice.
 _DISTANCE_STEP_SECONDS = 0.01
 _WAIT_CHECK_SECONDS = 0.5
+_LARGE_VALUE_BYTES = 4 << 10
 _encode_json = json.JSONEncoder(separators=(",", ":"), default=encode_data).encode
 
-# The logins that one call makes at once. More would time out in the members' queues, and be repeated.
-LOGINS_MAX = 8
+BATCH_PATH = "concur/batch"
 # With this header, a member without a leader refuses a write at once, instead of leaving its outcome unknown.
 REQUIRE_LEADER = "grpc-metadata-hasleader: true\r\n"
 PROGRESS_REQUEST = b'{"progress_request":{}}'
@@ -58,6 +60,8 @@ class Context:
         self.closed = PerProcess(lambda: Signal(runtime))
         # When each address last gave no response. A keyspace's shards would otherwise all wait for the same node.
         self.silent_at: dict[Address, float] = {}
+        # When each address last refused a batch, as a node of release 0.1.2 does.
+        self.lacks_batches_at: dict[Address, float] = {}
         # Each revokes a lease, by a deadline. Its value is the time at which that lease expires anyway.
         self.cleanups = PerProcess(dict[Callable[[float], Awaitable[None]], float])
 
@@ -124,6 +128,9 @@ class Node:
 
 
 class Router:
+    # Set for a namespace's router.
+    namespace_id: int
+
     def __init__(self, context: Context, nodes: list[Node], namespace: str = "") -> None:
         self.context, self.nodes, self.namespace = context, nodes, namespace
         self._headers = ""
@@ -132,28 +139,31 @@ class Router:
         # Whether every member served strong reads by itself, as of the latest range.
         self.has_local_reads = False
         self._round_trips: dict[Address, float] = {}
-        self._auth_header, self._login_count = "", 0
+        self.token, self._auth_header, self.login_count = "", "", 0
+        # Set for a keyspace's shard.
+        self.shared_login: SharedLogin | None = None
+        self._borrow_count = 0
         self._login_mutex = PerProcess(lambda: context.runtime.semaphore(1))
 
     async def call(self, request: Request, deadline: float | None = None) -> Reply:
-        context, body = self.context, _encode_json(request.message).encode()
+        context, body = self.context, encode_body(request.message)
         deadline = deadline or now() + context.timeout
-        attempt_seconds, backoff_seconds = min(_ATTEMPT_SECONDS, (deadline - now()) / 3), _BACKOFF_SECONDS_MIN
+        attempt_seconds, backoff_seconds = first_attempt_seconds(deadline), _BACKOFF_SECONDS_MIN
         can_log_in, rejected_login = context.credentials is not None and not request.is_anonymous, 0
         failures: dict[Node, Failure] = {}
         may_be_applied = False
         try:
             await self._prepare(deadline)
             while not context.is_closed and now() < deadline:
-                if can_log_in and self._login_count == rejected_login:
+                if can_log_in and self.login_count == rejected_login:
                     await self.log_in(rejected_login, deadline)
-                node, login = self._choose_node(request.is_local), self._login_count
+                node, login = self._choose_node(request.is_local), self.login_count
                 started_at = now()
                 try:
                     return await self.attempt(node, request, body, attempt_seconds, deadline)
                 except asyncio.CancelledError:
-                    if not request.keeps_waiting and now() - started_at > _CANCELLED_TIMEOUT_SECONDS:
-                        self._leave(node, is_silent=True)
+                    if not request.keeps_waiting:
+                        self.record_cancellation(node, started_at)
                     raise
                 except Failure as caught:
                     failure, is_repeated = caught, node in failures
@@ -171,7 +181,7 @@ class Router:
                 elif not failure.is_transient and not request.is_referral(failure):
                     raise failure.to_error()
                 else:
-                    self._record_failure(node, failure)
+                    self.record_failure(node, failure)
                 if may_be_applied and request.effect is Effect.WRITE:
                     break
                 if all(other in failures for other in self.nodes):
@@ -213,7 +223,9 @@ class Router:
             attempt_deadline = deadline
         headers = self.context.region_header + self._headers + request.headers + ("" if request.is_anonymous else self._auth_header)
         if not request.is_stream and not request.keeps_waiting:
-            headers += f"grpc-timeout: {int(min(max(deadline - now(), 0.001), 86_400) * 1000)}m\r\n"
+            # A batch must answer within its attempt, so that one unavailable shard fails alone.
+            answer_deadline = attempt_deadline if request.path == BATCH_PATH else deadline
+            headers += f"grpc-timeout: {int(min(max(answer_deadline - now(), 0.001), 86_400) * 1000)}m\r\n"
         is_watch = request.path == "watch"
         keeps_body_open = is_watch and not node.needs_complete_requests
         if is_watch and not keeps_body_open:
@@ -252,8 +264,24 @@ class Router:
         pool.put_back(connection)
         if isinstance(outcome, Failure):
             raise outcome
-        node.overloaded_since = math.inf
+        if request.path != BATCH_PATH:
+            self.record_reply(node)
         return outcome
+
+    async def choose_batch_node(self, is_local: bool, deadline: float) -> Node | None:
+        """Returns the node at which a call may join those of other shards, or None if it must be sent singly."""
+        if self.shared_login is None or self.needs_login() or self.context.is_closed:
+            return None
+        try:
+            await self._prepare(deadline)
+        except NamespaceReplaced:
+            return None
+        node = self._choose_node(is_local)
+        # A connection through a load balancer is confirmed for only one namespace.
+        return None if node.needs_confirmation else node
+
+    def record_reply(self, node: Node) -> None:
+        node.overloaded_since, self._borrow_count = math.inf, 0
 
     async def _connect(self, node: Node, request: Request, deadline: float) -> Connection:
         """A hung node still accepts connections. A write cannot be repeated elsewhere, so a new connection must first respond."""
@@ -271,11 +299,15 @@ class Router:
         is_administration = request.path.startswith("concur/admin/")
         return is_administration and failure.cause == "missing_user" and self._auth_header == _IGNORE_CERTIFICATE
 
-    def _record_failure(self, node: Node, failure: Failure) -> None:
+    def record_failure(self, node: Node, failure: Failure) -> None:
         if failure.pushback_seconds:
             node.overloaded_since = min(node.overloaded_since, now())
         if not failure.pushback_seconds or now() - node.overloaded_since >= _OVERLOAD_SECONDS_MAX:
             self._leave(node, is_silent=isinstance(failure.__cause__, TransportError))
+
+    def record_cancellation(self, node: Node, started_at: float) -> None:
+        if now() - started_at > _CANCELLED_TIMEOUT_SECONDS:
+            self._leave(node, is_silent=True)
 
     def _leave(self, node: Node, *, is_silent: bool = False) -> None:
         node.failed_at, node.overloaded_since = now(), math.inf
@@ -289,6 +321,8 @@ class Router:
         self.context.silent_at.pop(node.address, None)
 
     def _choose_node(self, is_local: bool) -> Node:
+        if len(nodes := self.nodes) == 1:
+            return nodes[0]
         forgiven_at = now() - _PENALTY_SECONDS
 
         def rank(node: Node) -> tuple[float, ...]:
@@ -296,22 +330,32 @@ class Router:
             silent_at = self.context.silent_at.get(node.address, -math.inf)
             return max(node.failed_at, silent_at, forgiven_at), not (is_local or node.is_voter), distance, node.order
 
-        return min(self.nodes, key=rank)
+        return min(nodes, key=rank)
 
     def needs_login(self) -> bool:
-        return self.context.credentials is not None and self._login_count == 0
+        return self.context.credentials is not None and self.login_count == 0
 
     async def log_in(self, rejected_login: int, deadline: float) -> None:
         """Concurrent calls share one login, because each costs the member a password hash."""
+
+        async def request_token() -> str:
+            message = {**(self.context.credentials or {}), "namespace": self.namespace}
+            reply = await self.call(Request("concur/admin/login", message, is_anonymous=True, referral_code=Code.FAILED_PRECONDITION), deadline)
+            return str(reply.message.get("token", ""))
+
         mutex = self._login_mutex.get()
         if not await mutex.acquire(deadline - now()):
             raise Unavailable("the request timed out waiting for a login")
         try:
-            if self._login_count == rejected_login:
-                message = {**(self.context.credentials or {}), "namespace": self.namespace}
-                reply = await self.call(Request("concur/admin/login", message, is_anonymous=True, referral_code=Code.FAILED_PRECONDITION), deadline)
-                self._auth_header = f"authorization: {token}\r\n" if (token := reply.message.get("token")) else _IGNORE_CERTIFICATE
-                self._login_count += 1
+            if self.login_count != rejected_login:
+                return
+            if self.shared_login:
+                token, is_borrowed = await self.shared_login.obtain(self.token, self._borrow_count, request_token, deadline)
+                self._borrow_count += is_borrowed
+            else:
+                token = await request_token()
+            self.token, self._auth_header = token, f"authorization: {token}\r\n" if token else _IGNORE_CERTIFICATE
+            self.login_count += 1
         finally:
             mutex.release()
 
@@ -320,6 +364,20 @@ class Router:
 
     async def _recover(self, failure: Failure, is_repeated: bool, deadline: float) -> None:
         """Lets a subclass update the nodes before a retry."""
+
+
+def first_attempt_seconds(deadline: float) -> float:
+    return min(_ATTEMPT_SECONDS, (deadline - now()) / 3)
+
+
+def encode_body(message: Json) -> bytes:
+    value = message.get("value")
+    if not isinstance(value, bytes) or len(value) < _LARGE_VALUE_BYTES:
+        return _encode_json(message).encode()
+
+    # The JSON encoder would search the base64 text for characters to escape, which takes most of a large put's CPU time.
+    other_fields = _encode_json({name: field for name, field in message.items() if name != "value"} | {"value": ""}).encode()
+    return b"".join([other_fields.removesuffix(b'"}'), b2a_base64(value, newline=False), b'"}'])
 
 
 def _raise_refusal(request: Request, failures: dict[Node, Failure]) -> None:

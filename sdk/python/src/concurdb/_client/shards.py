@@ -1,29 +1,39 @@
 """`Shards` keeps a keyspace's routes, and opens each shard at its first use, and again after it was replaced."""
 
 import contextlib
+import math
 import threading
 from binascii import a2b_base64
 from collections.abc import Collection, Sequence
 
+from .._error import ConcurError
 from .errors import NotFound, Rejected, Unavailable
 from .lineage import Lineage
-from .location import ClusterRouter, MemberRouter, removal_error
+from .location import ClusterRouter, Location, MemberRouter, removal_error
 from .messages import UNBOUNDED, Span
 from .parallel import in_parallel
-from .router import LOGINS_MAX, Request
+from .refresher import Refresher
+from .router import Reply, Request
 from .routes import RouteMap
 from .runtime import PerProcess, now
-from .status import Code
+from .shared_login import LOGINS_MAX, SharedLogin
+from .status import Code, Json
 from .store import Store
 
 _START_CHECK_SECONDS = 0.25
+# How long the locations that came with the routes serve instead of a look-up.
+_LOCATION_SECONDS_MAX = 5
 
 
 class Shards:
     def __init__(self, cluster: ClusterRouter, keyspace: str) -> None:
         self._cluster, self.context, self.keyspace, self.routes = cluster, cluster.context, keyspace, RouteMap({})
         self._lineages: dict[str, Lineage] = {}
+        self._pinned_stores: dict[str, Store] = {}
         self._mutex = PerProcess(threading.RLock)
+        self._login, self._refresher = SharedLogin(self.context.runtime), Refresher(self.context, self._relocate_all)
+        # The latest confirmed routes' reply, with its message for each shard.
+        self._located: tuple[Reply, dict[str, Json]] | None = None
 
     async def refresh(self) -> RouteMap:
         await self._fetch()
@@ -33,7 +43,8 @@ class Shards:
         """Updates the routes, unless the node's are older. Returns whether a quorum of the directory has confirmed them."""
         request = Request("concur/keyspace/locate", {"keyspace": self.keyspace}, headers=headers, is_anonymous=True, referral_code=Code.NOT_FOUND)
         known = self.routes
-        message = (await self._cluster.call(request)).message
+        reply = await self._cluster.call(request)
+        message = reply.message
         routes = {a2b_base64(route.get("prefix", "")): [shard["namespace"] for shard in route["shards"]] for route in message.get("routes", ())}
         version, is_confirmed = (int(message.get("history", 0)), int(message.get("version", 0))), not message.get("is_stale")
 
@@ -44,6 +55,8 @@ class Shards:
                 if self.routes.shards and self.routes.shards.isdisjoint(fetched.shards):
                     raise removal_error(f"the keyspace {self.keyspace!r} has none of its shards left: it was removed or created again; open it again")
                 self.routes = fetched
+                shards = {shard["namespace"]: shard for route in message.get("routes", ()) for shard in route["shards"]}
+                self._located = (reply, shards) if is_confirmed else None
         return is_confirmed
 
     async def split(self, spans: Sequence[Span], *, confirmed: bool = False) -> list[dict[str, Span]]:
@@ -62,24 +75,65 @@ class Shards:
 
     async def open(self, names: Collection[str]) -> dict[str, Store]:
         """Returns the shards for one call, each pinned to its latest history."""
-        located = {name: self.lineage(name).located() for name in names}
-        stores = {name: Store._pin(store) for name, store in located.items() if store and not store.router.needs_login()}
-        if len(stores) < len(names):
-            stores |= await in_parallel(self.context, self._open_shard, [name for name in names if name not in stores], LOGINS_MAX)
+        stores = {name: store for name in names if (store := self._find_open_shard(name))}
+        if missing := [name for name in names if name not in stores]:
+            if len(missing) > 1 and self._location_age() > _LOCATION_SECONDS_MAX:
+                await self._fetch()
+            stores |= await in_parallel(self.context, self._open_shard, missing, LOGINS_MAX)
         return stores
 
     def lineage(self, name: str) -> Lineage:
         """A shard's name belongs to its route for good, so any namespace of that name is its successor."""
-        return self._lineages.get(name) or self._lineages.setdefault(name, Lineage(self.context, name, lambda _: self._locate(name)))
+        return self._lineages.get(name) or self._lineages.setdefault(name, Lineage(self.context, name, lambda former: self._locate(name, former)))
+
+    def _find_open_shard(self, name: str) -> Store | None:
+        store = self._pinned_stores.get(name)
+        return store if store and store._participant is self._lineages[name].located() else None
 
     async def _open_shard(self, name: str) -> Store:
         deadline = now() + self.context.timeout
         store = await self.lineage(name).latest()
         if store.router.needs_login():
             await store.router.log_in(0, deadline)
-        return Store._pin(store)
+        self._pinned_stores[name] = pinned = Store._pin(store)
+        return pinned
 
-    async def _locate(self, name: str) -> MemberRouter:
+    async def _locate(self, name: str, former: MemberRouter | None) -> MemberRouter:
+        # The routes may be from before the former router was replaced.
+        location = None if former else await self._resolve_location(name)
+        router = MemberRouter(self._cluster, name, location) if location else await self._look_up(name)
+        router.shared_login, router.periodic_refresher = self._login, self._refresher
+        return router
+
+    def _location_age(self) -> float:
+        return now() - located[0].sent_at if (located := self._located) else math.inf
+
+    async def _resolve_location(self, name: str) -> Location | None:
+        """Returns the location that came with recent routes.
+
+        Routes name no history, which a shard with predecessors needs to tell them from a later restore. One that is starting has no members.
+        """
+        if not (located := self._located) or self._location_age() > _LOCATION_SECONDS_MAX:
+            return None
+        reply, message = located[0], located[1].get(name, {})
+        if message.get("predecessor_ids") or not message.get("members"):
+            return None
+        return await self._cluster.resolve(name, message, "", reply)
+
+    async def _relocate_all(self) -> None:
+        routers = [store.router for lineage in self._lineages.copy().values() if (store := lineage.located())]
+        locations: dict[MemberRouter, Location | None] = {}
+        with contextlib.suppress(ConcurError):
+            if len(routers) > 1:
+                await self._fetch()
+                locations = {router: await self._resolve_location(router.namespace) for router in routers}
+
+        for router, location in locations.items():
+            if location:
+                await router.relocate(location)
+        await in_parallel(self.context, MemberRouter.relocate, [router for router in routers if not locations.get(router)])
+
+    async def _look_up(self, name: str) -> MemberRouter:
         """Waits for a shard that its route lists before it has started."""
         deadline = now() + self.context.timeout
         while True:

@@ -5,15 +5,17 @@ import copy
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from .cache import Cache
 from .discovery import Discovery, Registration
 from .erasure import Erasure, detect_omitted_within, encode_options, erase
 from .errors import Rejected
+from .events import Event
 from .expiring_put import put_with_ttl
 from .function_run import Split
 from .function_scope import record_txn, record_writes
+from .history import History, read_at
 from .lease import Lease
 from .lineage import Lineage, start_job
 from .location import MemberRouter
@@ -33,7 +35,7 @@ from .messages import (
     Span,
     Txn,
     TxnResult,
-    decode_key_value,
+    decode_range,
     encode_data,
     encode_name,
     encode_range,
@@ -44,13 +46,13 @@ from .messages import (
 )
 from .named_keys import NamedKeys, service_prefix
 from .participant import Participant
-from .range_merge import PAGE_KEYS, Pages, check_page_keys
+from .range_merge import Pages, check_page_keys
 from .raw_fields import refuse_text
 from .read_tokens import TokenTracker
 from .router import Effect, Request
 from .routes import RouteMap
 from .status import Code, Json
-from .streams import Event, Leader, LeaderObserver, Stream, Watch, decode_leader
+from .streams import Leader, LeaderObserver, Stream, Watch, decode_leader
 from .tracked_part import check_ttl
 from .txn_function import Transaction, run_function
 
@@ -77,8 +79,8 @@ class Store:
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. The level is `strong`, `bounded=2s`, `causal`, `monotonic`, `read-your-writes` or `eventual`."""
         async with self._lineage.call() as store:
-            items = (await store.tokens.call("kv/range", {"key": encode_data(key)}, Effect.NONE, level)).message.get("kvs")
-        return decode_key_value(items[0]) if items else None
+            items = decode_range((await store.tokens.call("kv/range", {"key": encode_data(key)}, Effect.NONE, level)).message).items
+        return items[0] if items else None
 
     async def range(
         self,
@@ -104,15 +106,45 @@ class Store:
         end: Data | None = None,
         *,
         prefix: Data | None = None,
-        page_keys: int = PAGE_KEYS,
+        page_keys: int | None = None,
         reverse: bool = False,
         keys_only: bool = False,
         level: str = "strong",
     ) -> Pages:
-        """Reads a range of any size in order, `page_keys` keys at a time, at the first page's revision."""
-        query = Range(key, end, prefix=prefix, limit=check_page_keys(page_keys), reverse=reverse, keys_only=keys_only)
+        """Reads a range of any size in order, at the first page's revision. The pages grow to some megabytes, unless `page_keys` fixes their size."""
+        query = Range(key, end, prefix=prefix, reverse=reverse, keys_only=keys_only)
         async with self._lineage.call() as store:
-            return await Pages._open(self._context, query, {store: step_span(query)}, level)
+            return await Pages._open(self._context, query, {store: step_span(query)}, level, check_page_keys(page_keys))
+
+    async def history(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        keys_only: bool = False,
+    ) -> History[Event]:
+        """Returns the changes after `since` and up to `until`, in key order and then oldest first. By default, that is all that the store keeps.
+
+        A naive `datetime` is local time. It raises `Compacted` if the history starts after `since`.
+        """
+        span = select_span(key, end, prefix)
+        async with self._lineage.call() as store:
+            return await History._open(self._context, {store: span}, since, until, keys_only, Event)
+
+    async def get_at(self, time: datetime, key: Data) -> KeyValue | None:
+        """Reads a key as it was at a time, like `range_at`."""
+        return next(iter(await self.range_at(time, key)), None)
+
+    async def range_at(
+        self, time: datetime, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, keys_only: bool = False
+    ) -> RangeResult:
+        """Reads keys as they were at a time. Raises `Compacted` if the history starts later, or if an erasure has removed a live key's version."""
+        span = select_span(key, end, prefix)
+        async with self._lineage.call() as store:
+            return await read_at(self._context, {store: span}, time, keys_only)
 
     async def put(self, key: Data, value: Data, *, lease: int = 0, ttl: Duration | None = None, previous: bool = False) -> PutResult:
         """Writes a key, which expires after `ttl` seconds, or with the `lease` of this id. `previous` also returns the replaced key."""
@@ -158,7 +190,7 @@ class Store:
 
         Args:
             within: The seconds, or a `timedelta`, until the deadline. Erasures share their work, and other readers
-                keep a quarter of this time as history. With 0, the store's whole history is discarded at once.
+                may lag by a quarter of this time. With 0, the store's paged reads and lagging watches fail at once.
                 The default does that too, with a warning.
             history_only: Purges only earlier versions and deleted keys, as after a move, and deletes no key.
             dry_run: Only counts the keys.

@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from typing import Self
 
 from .errors import Closed, Disconnected, Unavailable
+from .events import REVISION_INFO_HEADER, Event, decode_event
 from .http import Connection
-from .messages import Duration, KeyValue, decode_key_value, decode_previous, decode_revision, to_seconds
+from .messages import Duration, decode_revision, to_seconds
 from .read_tokens import TokenTracker
 from .router import PROGRESS_REQUEST, REQUIRE_LEADER, Reply, Request, Router
 from .runtime import TransportError, TransportTimeout, now
@@ -20,18 +21,6 @@ from .status import Failure, Json, parse_stream_line
 # A stream is probed after this much silence, and reopened after as much again.
 _SILENCE_SECONDS = 3.0
 _REOPEN_DELAY_SECONDS = 0.1
-
-
-@dataclass(frozen=True, slots=True)
-class Event:
-    """A change of a key. `value` is None if the key was deleted. The events of one transaction have the same revision."""
-
-    key: bytes
-    value: bytes | None
-    revision: int
-    version: int
-    lease: int
-    previous: KeyValue | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,16 +180,24 @@ class _MemberStream[T](Stream[T]):
 
 
 class Watch(_MemberStream[Event]):
-    def __init__(self, router: Router, tokens: TokenTracker, selection: Json, revision: int) -> None:
+    def __init__(self, router: Router, tokens: TokenTracker, selection: Json, revision: int, *, needs_authors: bool = True) -> None:
         super().__init__(router)
         self._tokens, self._selection, self._next_revision = tokens, selection, revision
+        self._headers = REQUIRE_LEADER + (REVISION_INFO_HEADER if needs_authors else "")
+        self._is_new = True
 
     async def _open(self) -> Reply:
-        self._next_revision = self._next_revision or await self._tokens.synchronize() + 1
+        checked_at = -math.inf
+        if self._is_new:
+            revision = await self._tokens.synchronize()
+            self._next_revision, self._is_new, checked_at = self._next_revision or revision + 1, False, now()
+
         message = {"create_request": {**self._selection, "start_revision": self._next_revision, "progress_notify": True}}
-        reply = await self._router.call(Request("watch", message, headers=REQUIRE_LEADER, is_local=True, is_stream=True))
+        reply = await self._router.call(Request("watch", message, headers=self._headers, is_local=True, is_stream=True))
+        # An offline restore keeps the namespace's id, and only the read token reveals it. It also ends every connection.
+        if reply.connection.opened_at < checked_at:
+            return reply
         try:
-            # An offline restore keeps the namespace's id, and only the read token reveals it.
             await self._tokens.synchronize()
         except BaseException:
             reply.connection.close()
@@ -213,16 +210,11 @@ class Watch(_MemberStream[Event]):
         return connection.is_body_open
 
     def _decode(self, message: Json) -> list[Event]:
-        events = [_decode_event(event) for event in message.get("events", ())]
+        events = [decode_event(event) for event in message.get("events", ())]
         if not message.get("created"):
             # A message has whole revisions. One without events reports progress, which keeps an idle watch ahead of compactions.
             self._next_revision = max(self._next_revision, (events[-1].revision if events else decode_revision(message)) + 1)
         return events
-
-
-def _decode_event(message: Json) -> Event:
-    item = decode_key_value(message["kv"])
-    return Event(item.key, None if message.get("type") == "DELETE" else item.value, item.mod_revision, item.version, item.lease, decode_previous(message))
 
 
 class LeaderObserver(_MemberStream[Leader | None]):

@@ -12,11 +12,12 @@ from .coordinator import Answer, Call, Coordinator, Mode, NewAttempt, Outcome
 from .errors import Closed, Conflict, OutcomeUnknown, Rejected, Unavailable
 from .function_scope import check_nested_commit, is_inside_function, record_writes
 from .messages import Put, Txn
-from .parallel import in_parallel
 from .participant import Participant, Ticket
 from .read_tokens import TRANSACTIONS_MAX
-from .router import LOGINS_MAX, Context, Effect
+from .rounds import StoreCall, send_round
+from .router import Context, Effect
 from .runtime import Semaphore, Signal, SpawnError, now
+from .shared_login import LOGINS_MAX
 from .status import Code, Json
 from .write_claims import WriteClaim
 
@@ -69,7 +70,7 @@ class Driver:
         if missing := [store for store in stores if store not in tickets]:
             deadline = max(self.deadline, now() + _ROUND_SECONDS_MIN)
             width = LOGINS_MAX if any(store.router.needs_login() for store in missing) else STORES_MAX
-            tickets |= await in_parallel(self.context, lambda store: store.begin(self._is_function, deadline), missing, width)
+            tickets |= await send_round(self.context, {store: store.begin_call(self._is_function, deadline) for store in missing}, width)
         return tickets
 
     async def await_local_turn(self, parts: Sequence[Part]) -> bool:
@@ -164,15 +165,15 @@ class Driver:
         """It stops at the first failure, so that an outage does not spread."""
         deadline = min(self.deadline, now() + _TURN_SECONDS_MAX)
 
-        async def renew(store: Participant) -> None:
+        def renewal(store: Participant) -> StoreCall[Answer]:
             request = {"age": self.age, "part": parts[store].encode_without_values()}
-            answer = await store.call(Call("reserve", 0), request, Effect.NONE, now() + _ROUND_SECONDS_MAX)
-            if answer.outcome is not Outcome.OK:
-                stopped.set()
+            return store.step_call(Call("reserve", 0), request, Effect.NONE, now() + _ROUND_SECONDS_MAX)
 
         while not await stopped.wait(_RENEWAL_SECONDS) and now() < deadline and await idle.acquire(0):
             with contextlib.suppress(Closed):
-                await in_parallel(self.context, renew, parts)
+                answers = await send_round(self.context, {store: renewal(store) for store in parts})
+                if any(answer.outcome is not Outcome.OK for answer in answers.values()):
+                    stopped.set()
             idle.release()
 
     async def _take_slots(self, stores: Sequence[Participant]) -> None:
@@ -197,9 +198,9 @@ class Driver:
             self._slots.popitem()[1].release()
 
     async def _release(self, stores: Collection[Participant]) -> None:
-        deadline = now() + _ROUND_SECONDS_MIN
+        request, deadline = {"age": self.age}, now() + _ROUND_SECONDS_MIN
         with contextlib.suppress(Closed):
-            await in_parallel(self.context, lambda store: store.call(Call("release", 0), {"age": self.age}, Effect.NONE, deadline), stores)
+            await send_round(self.context, {store: store.step_call(Call("release", 0), request, Effect.NONE, deadline) for store in stores})
         self.reserved = {store: part for store, part in self.reserved.items() if store not in stores}
 
 
@@ -261,13 +262,13 @@ class Commit:
     async def _send_round(self, calls: list[Call]) -> None:
         self._round = calls
         try:
-            await in_parallel(self._driver.context, self._send, calls)
+            await send_round(self._driver.context, {call: self._prepare(call) for call in calls})
         except Closed as error:
             # An exception would claim that nothing was applied.
             for call in calls:
                 call.answer = call.answer or Answer(Outcome.REFUSED, call.part, error=error)
 
-    async def _send(self, call: Call) -> None:
+    def _prepare(self, call: Call) -> StoreCall[Answer]:
         remaining_seconds = (self.coordinator.timeout_ms - self.coordinator.elapsed_ms) / 1000
         # The router gives its first attempt a third of the time.
         seconds = min(max(remaining_seconds, _ROUND_SECONDS_MIN), _ROUND_SECONDS_MAX) + 3 * call.fields.get("wait_ms", 0) / 1000
@@ -276,7 +277,7 @@ class Commit:
         if call.method == "commit" and self.coordinator.is_read_only:
             # A repeated commit returns no reads, as if they were too large.
             effect = Effect.WRITE
-        call.answer = await self._parts[call.part].store.call(call, self._encode(call) | call.fields, effect, now() + seconds)
+        return self._parts[call.part].store.step_call(call, self._encode(call) | call.fields, effect, now() + seconds)
 
     def _encode(self, call: Call) -> Json:
         part, age = self._parts[call.part], {"age": self._driver.age}
