@@ -111,10 +111,12 @@ class Put:
     previous: bool = False
 
     def encode(self) -> Json:
+        return self._encode_without_value() | _omit_defaults(value=encode_data(self.value))
+
+    def _encode_without_value(self) -> Json:
         if not isinstance(self.lease, int):
             raise TypeError(f"lease must be a number, such as `lease.id`, not {type(self.lease).__name__}")
-        # The router encodes the value, which it can do faster for a large one.
-        return _omit_defaults(key=encode_data(self.key), value=to_bytes(self.value), lease=self.lease, prev_kv=self.previous)
+        return _omit_defaults(key=encode_data(self.key), lease=self.lease, prev_kv=self.previous)
 
     def decode(self, message: Json) -> PutResult:
         return PutResult(decode_revision(message), decode_previous(message))

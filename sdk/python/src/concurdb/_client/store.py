@@ -153,7 +153,8 @@ class Store:
         async with self._lineage.call() as store:
             if seconds:
                 return await put_with_ttl(store, put, seconds)
-            reply = await store.tokens.call("kv/put", put.encode(), Effect.WRITE)
+            # The router has a faster way to encode a large value.
+            reply = await store.tokens.call("kv/put", put._encode_without_value() | {"value": to_bytes(value)}, Effect.WRITE)
 
         record_writes(store, [put])
         return put.decode(reply.message)
