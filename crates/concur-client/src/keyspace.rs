@@ -78,7 +78,8 @@ impl Keyspace {
 
     concur_kv_api::store_calls!(pub);
 
-    /// Reads a range in pages of roughly `page_keys` keys. Each shard is read at its own instant, and keeps it for all pages.
+    /// Reads a range in pages of at most `page_keys` keys. Each shard is read at its own instant, and keeps it for all pages. After the
+    /// first round of requests, it reads ahead by up to about 16 MiB.
     ///
     /// # Errors
     ///

@@ -2,6 +2,7 @@
 
 mod backend;
 pub(crate) mod cache;
+pub(crate) mod paging;
 pub(crate) mod undelete;
 
 use crate::client::Client;

@@ -1,14 +1,19 @@
-//! [`Pages`] drives a [`RangeMerge`].
+//! [`Pages`] drives a [`RangeMerge`]. Its requests grow beyond the caller's pages, so that a long read takes few rounds.
 
 use super::router::{Router, name_shard, refused, split, try_join_all};
+use crate::store::paging::{PAGE_BYTES_TARGET, PageSize, mean_entry_bytes};
 use crate::{ClientError, Level, ReadOptions, Stamped, Store};
 use concur_base::Epoch;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Answer, KeyValue, KvError, Query, RangeAnswer, RangeQuery, Revision};
 use concur_kv_api::Listing;
 use concur_kv_api::backend::{MISMATCHED_REPLY, SingleStore, at_level, check_history, listing};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
+
+/// The size to which the responses of one round grow together.
+const ROUND_BYTES_TARGET: usize = 16 << 20;
 
 /// A range of a [`Keyspace`](super::Keyspace) that is read page by page.
 #[derive(Debug)]
@@ -20,6 +25,11 @@ pub struct Pages {
     served_level: Level,
     merge: RangeMerge,
     histories: BTreeMap<String, Epoch>,
+    /// The size of a request to one shard.
+    request_size: PageSize,
+    page_keys: usize,
+    /// The keys that are merged, and not yet returned.
+    merged: VecDeque<KeyValue>,
 }
 
 impl Pages {
@@ -30,13 +40,17 @@ impl Pages {
     /// As for [`Store::query`](crate::Store::query); calling again retries. [`KvError::Compacted`] if a shard's revision is gone,
     /// and [`ClientError::Refused`] if it was restored.
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
-        loop {
-            match self.merge.take_page() {
-                page if !page.is_empty() => return Ok(Some(page)),
-                _ if self.merge.is_done() => return Ok(None),
-                _ => _ = self.fetch().await?,
+        while self.merged.is_empty() {
+            self.merged = self.merge.take_page().into();
+            if self.merged.is_empty() {
+                if self.merge.is_done() {
+                    return Ok(None);
+                }
+                self.fetch().await?;
             }
         }
+        let count = self.merged.len().min(self.page_keys);
+        Ok(Some(self.merged.drain(..count).collect()))
     }
 
     /// The cursor from which a [watch](crate::Watch::after) delivers every change after this read.
@@ -54,11 +68,22 @@ impl Pages {
         page_keys: u32,
     ) -> Result<Self, ClientError> {
         let page_keys = u32::try_from(range.limit).ok().filter(|limit| *limit > 0).map_or(page_keys, |limit| limit.min(page_keys)) as usize;
-        let share = page_keys / split(&map, &range.key, &range.range_end)?.len().max(1);
+        let shard_count = split(&map, &range.key, &range.range_end)?.len().max(1);
+        let share = page_keys / shard_count;
         // Three standard deviations above a shard's mean share make a second round rare.
         let shard_keys = share.saturating_add(3 * share.isqrt() + 3).min(page_keys).max(1);
         let merge = RangeMerge::new(&map, range, shard_keys).map_err(refused)?;
-        let mut pages = Self { router: router.clone(), map, options, served_level: Level::Strong, merge, histories: BTreeMap::new() };
+        let mut pages = Self {
+            router: router.clone(),
+            map,
+            options,
+            served_level: Level::Strong,
+            merge,
+            histories: BTreeMap::new(),
+            request_size: PageSize::at_least(shard_keys, (ROUND_BYTES_TARGET / shard_count).min(PAGE_BYTES_TARGET)),
+            page_keys: page_keys.max(1),
+            merged: VecDeque::new(),
+        };
         pages.served_level = pages.fetch().await?;
         Ok(pages)
     }
@@ -95,21 +120,36 @@ impl Pages {
 
     /// Returns a level that every shard has served.
     async fn fetch(&mut self) -> Result<Level, ClientError> {
+        loop {
+            self.merge.set_page_keys(self.request_size.keys());
+            match self.fetch_round().await {
+                Err(error) if self.request_size.shrink_after(&error) => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn fetch_round(&mut self) -> Result<Level, ClientError> {
         let requests = self.merge.requests();
-        let options = self.options;
+        let (options, size) = (self.options, self.request_size);
         let stores = self.router.stores(requests.iter().map(|(shard, _)| shard.clone()).collect()).await?;
         let calls = stores.into_iter().zip(requests).map(|(store, (shard, range))| async move {
-            let result = match store.run_range(options, range.clone()).await {
+            let result = match store.read_page(options, range.clone(), size).await {
                 // This member is behind the one that served the first page.
-                Err(ClientError::Store(KvError::FutureRevision)) => store.run_range(at_level(Level::Strong), range).await,
+                Err(ClientError::Store(KvError::FutureRevision)) => store.read_page(at_level(Level::Strong), range, size).await,
                 result => result,
             };
             let answer = result.map_err(|error| name_shard(&shard, error))?;
             Ok((shard, answer, store.latest_history()))
         });
 
+        let sent_at = Instant::now();
+        let responses = try_join_all(calls.collect()).await?;
+        let entry_bytes = responses.iter().map(|(_, response, _)| mean_entry_bytes(&response.value.kvs)).max().unwrap_or_default();
+        self.request_size.adapt(entry_bytes, sent_at.elapsed(), self.router.options.attempt_time_max);
+
         let mut level = Level::Strong;
-        for (shard, Stamped { value: answer, stamp }, history) in try_join_all(calls.collect()).await? {
+        for (shard, Stamped { value: answer, stamp }, history) in responses {
             check_history(&shard, self.histories.get(&shard).copied(), history)?;
             self.merge.accept(&shard, answer);
             self.histories.extend(history.map(|history| (shard, history)));

@@ -2,7 +2,7 @@
 
 use super::router::{Router, refused, split};
 use crate::error::write_applied;
-use crate::transaction::read_in_pages;
+use crate::store::paging::read_in_pages;
 use crate::{ClientError, ErrorCause, Failure, Transaction, TransactionOutcome};
 use bytes::Bytes;
 use concur_base::Remedy;

@@ -15,6 +15,7 @@ use crate::lease::now;
 use crate::retry::backoff;
 use crate::retry::outage::retry_if_lazy;
 use crate::session::history::History;
+use crate::store::paging::PagedRead;
 use crate::watch::ResumingWatch;
 use crate::{Change, ClientError, Store, Watch};
 use bytes::Bytes;
@@ -29,8 +30,6 @@ use tokio::time::{sleep, timeout};
 
 /// The number of freshness confirmations per [`CacheOptions::staleness_max`].
 const CONFIRMATIONS_PER_BOUND: u32 = 4;
-/// The maximum number of keys that one read loads.
-const PAGE_KEYS_MAX: i64 = 1024;
 /// The size charged for an entry in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 const UNRELATED_HISTORY: &str = "the cache belongs to another history: the cluster or the namespace was replaced; open a new cache";
@@ -94,7 +93,8 @@ pub struct Cache {
 }
 
 impl Store {
-    /// Loads all keys with this prefix and keeps them current. The namespace must support watches.
+    /// Loads all keys with this prefix and keeps them current. The cache is fresh when it opens, however long it took to load. The
+    /// namespace must support watches.
     ///
     /// # Errors
     ///
@@ -113,8 +113,11 @@ impl Store {
         let watcher = retry_if_lazy(client_options, None, || updater.connect(NextStep::Reload)).await?;
 
         let store_history_epoch = self.client().inner.token_tracker.watch_history();
+        let load_started_at = state.borrow().confirmed_at;
         let updater = tokio::spawn(updater.run(watcher));
-        Ok(Cache { prefix, options, timeout: client_options.timeout, state, store_history_epoch, updater })
+        let cache = Cache { prefix, options, timeout: client_options.timeout, state, store_history_epoch, updater };
+        cache.confirm_after_slow_load(load_started_at).await?;
+        Ok(cache)
     }
 
     fn check_whole_prefix(&self, prefix: &Bytes) -> Result<(), ClientError> {
@@ -171,6 +174,19 @@ impl Cache {
         match timeout(self.timeout, state.wait_for(|state| state.error.is_some() || has_reached(state))).await {
             Ok(Ok(state)) => state.error.clone().map_or(Ok(()), Err),
             _ => Err(ClientError::NotDone(format!("the cache did not reach revision {} within {:?}", revision.0, self.timeout).into())),
+        }
+    }
+
+    /// A cache's age counts from its first page, so a slow load would leave it stale, or about to be.
+    async fn confirm_after_slow_load(&self, load_started_at: Duration) -> Result<(), ClientError> {
+        if now().saturating_sub(load_started_at) <= self.options.staleness_max / CONFIRMATIONS_PER_BOUND {
+            return Ok(());
+        }
+        let mut state = self.state.clone();
+        match timeout(self.timeout, state.wait_for(|state| state.error.is_some() || state.confirmed_at > load_started_at)).await {
+            Ok(Ok(state)) => state.error.clone().map_or(Ok(()), Err),
+            // The cluster has become unavailable since the load, which the cache's reads report.
+            _ => Ok(()),
         }
     }
 
@@ -250,19 +266,14 @@ impl CacheUpdater {
     async fn load_prefix(&self) -> Result<(), ClientError> {
         let source = self.store.bound();
         let mut new_state = CacheState { confirmed_at: now(), source: Some(source.clone()), ..CacheState::default() };
-        let mut query = RangeQuery { limit: PAGE_KEYS_MAX, ..self.range.clone() };
-        let mut page = source.run_strong_range(query.clone()).await?;
-        self.check_succession(new_state.history())?;
-
-        (new_state.revision, query.revision) = (page.revision, page.revision);
-        loop {
+        let mut pages = PagedRead::new(&source, self.range.clone());
+        while let Some(page) = pages.next().await? {
+            self.check_succession(new_state.history())?;
+            new_state.revision = page.revision;
             for kv in &page.kvs {
                 new_state.set(&kv.key, Some(&kv.value));
                 new_state.check_size(self.options.bytes_max)?;
             }
-            let Some(last_entry) = page.kvs.last().filter(|_| page.more) else { break };
-            query.key = [&last_entry.key[..], &[0]].concat().into();
-            page = source.run_strong_range(query.clone()).await?;
         }
         self.state.send_replace(new_state);
         Ok(())

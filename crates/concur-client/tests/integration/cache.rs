@@ -196,3 +196,23 @@ async fn cache_of_a_shard_needs_a_prefix_within_that_shard() {
     }
     cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn slow_load_does_not_count_towards_the_age() {
+    const OUTAGE: Duration = Duration::from_millis(200);
+    let (cluster, _) = start_cluster(System::default()).await;
+    let (store, proxy) = client_via_proxy(address(&cluster, 0)).await;
+    let target = proxy.send_replace(None);
+
+    let started_at = Instant::now();
+    let end_outage = async {
+        tokio::time::sleep(OUTAGE).await;
+        proxy.send_replace(target);
+    };
+    let (cache, ()) = tokio::join!(store.cache("p/", LENIENT_OPTIONS), end_outage);
+    // A busy machine may let even a confirmed cache exceed its bound.
+    if let Level::Bounded(age) = cache.unwrap().entries().unwrap().level {
+        assert!(age + OUTAGE / 2 < started_at.elapsed(), "the age {age:?} includes the load");
+    }
+    cluster.stop().await.unwrap();
+}

@@ -65,6 +65,12 @@ macro_rules! store_calls {
             $crate::backend::Backend::send_txn(self, txn)
         }
 
+        /// Lists the retained changes of a key or a range, with their times and authors. To read the keys as they were, use
+        /// [`get`](Self::get) or [`get_prefix`](Self::get_prefix) with the option `at`.
+        $($visibility)? fn history(&self, filter: $crate::HistoryFilter) -> $crate::HistoryPages<'_> {
+            $crate::backend::history(self, filter)
+        }
+
         /// Watches a key or a range of keys. It returns once the watch is created, so no later change is missed.
         ///
         /// # Errors

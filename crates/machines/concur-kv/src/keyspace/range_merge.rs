@@ -52,6 +52,11 @@ impl RangeMerge {
         })
     }
 
+    /// Changes the number of keys per shard for the following requests.
+    pub fn set_page_keys(&mut self, page_keys: usize) {
+        self.page_keys = page_keys.clamp(1, i32::MAX as usize);
+    }
+
     /// The queries for the next page, each with its shard. They refill the buffers that are at least half empty.
     pub fn requests(&self) -> Vec<(String, RangeQuery)> {
         let capacity = self.page_keys.min(self.remaining_keys);
