@@ -4,7 +4,7 @@
 //!
 //! The example starts an in-process cluster. `sdk/python/tests/client/test_manual.py` compares it with the pages.
 
-use concur_client::kv::{Compare, Put, Txn};
+use concur_client::kv::{Compare, HistoryFilter, Put, Txn};
 use concur_client::{ClientError, Level, LockOptions, Options, Store, Watch};
 use std::time::Duration;
 
@@ -40,6 +40,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     if let Some(change) = changes.next().await {
         println!("{}", change?.key.escape_ascii()); // order/1
     }
+
+    let since_read = HistoryFilter::prefix("order/").since(orders.revision);
+    let mut pages = store.history(since_read.clone());
+    while let Some(changes) = pages.next().await? {
+        println!("{}", changes.len()); // 1
+    }
+    let earlier = store.get("order/1").at(orders.revision).await?.ok_or("no such order")?;
+    println!("{}", earlier.value.escape_ascii()); // book
+
+    let plan = store.plan_revert(since_read).await?;
+    println!("{}", plan.apply().await?.write_count()); // 1
 
     let lease = store.lease(Duration::from_secs(10)).await?;
     store.put("worker/7", "idle").lease(lease.id()).await?;

@@ -28,6 +28,7 @@
 //! 6. [`Transaction`] reads and writes several namespaces atomically.
 //! 7. [`Keyspace`] spreads keys over many namespaces.
 //! 8. [`Cache`] serves the reads of a prefix from local memory.
+//! 9. [`RevertPlan`] undoes the changes that [`Store::history`] lists.
 //!
 //! # Other clients
 //!
@@ -67,6 +68,7 @@ mod options;
 mod profile;
 pub mod recipes;
 mod retry;
+mod revert;
 mod session;
 mod store;
 pub mod tls;
@@ -82,6 +84,7 @@ pub use concur_base::{ErrorMessage, Remedy};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
+pub use concur_kv::revert::{RevertAction, RevertSummary};
 pub use concur_kv_api::{Change, KeyValueStore, Stamp, Stamped, Watch, Watcher};
 pub use concur_kv_api::{ClientError, Failure};
 pub use erasure::Erased;
@@ -94,6 +97,7 @@ pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFenci
 pub use member_clients::MemberClients;
 pub use options::{Login, Options};
 pub use profile::Profile;
+pub use revert::RevertPlan;
 pub use store::Store;
 pub use store::cache::{Cache, CacheOptions, Cached};
 pub use store::undelete::Undeleted;

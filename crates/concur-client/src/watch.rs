@@ -18,7 +18,7 @@ use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_base::{Epoch, GroupId, ReadToken, Wire};
-use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
+use concur_kv::{Answer, Query, RangeQuery, Reply, Revision, RevisionInfo};
 use concur_kv_api::backend::{change, check_history, start_revision};
 use concur_kv_api::{Change, Watch};
 use concur_proto::cause::CauseMetadata;
@@ -333,5 +333,7 @@ fn end_cause(reply: &pb::WatchReply) -> Cause {
 fn change_from_event(namespace: &Arc<str>, event: pb::WatchEvent) -> Change {
     let is_deleted = event.kind == pb::watch_event::Kind::Delete as i32;
     let value = if is_deleted { None } else { Some(event.value) };
-    change(namespace, Revision(event.revision.cast_signed()), event.key, value, event.previous, event.is_previous_compacted)
+    // The field is empty for a change without a time.
+    let info = RevisionInfo::from_bytes(&event.revision_info).ok();
+    change(namespace, Revision(event.revision.cast_signed()), event.key, value, event.previous, event.is_previous_compacted, info.as_ref())
 }

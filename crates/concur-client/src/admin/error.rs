@@ -201,7 +201,7 @@ impl ErrorKind {
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         let kind = match &error {
-            ClientError::Options(_) | ClientError::Refused(_) => ErrorKind::InvalidInput,
+            ClientError::Options(_) | ClientError::Refused(_) | ClientError::History { .. } => ErrorKind::InvalidInput,
             ClientError::Store(rejection) if matches!(rejection.grpc_code(), 3 | 11 | 12) => ErrorKind::InvalidInput,
             ClientError::NotDone(_) | ClientError::Unknown(_) => ErrorKind::Unreachable,
             _ => ErrorKind::Failed,
@@ -256,7 +256,7 @@ impl Client {
 /// Whether a node has a quorum of the client's namespace, if it is a member.
 async fn has_quorum(node: Arc<NodeChannel>) -> Option<bool> {
     let name = node.scope.namespace()?;
-    if let Some(has_quorum) = probe_namespace(&node.anonymous_channel, name).await.ok()?.has_quorum {
+    if let Some(has_quorum) = probe_namespace(&node.anonymous_channel().await.ok()?, name).await.ok()?.has_quorum {
         return Some(has_quorum);
     }
     let groups = node.node_client().await.ok()?.status(StatusRequest {}).await.ok()?.into_inner().groups;

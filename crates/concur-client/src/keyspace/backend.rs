@@ -1,13 +1,16 @@
 //! Carries out the calls that a [`Keyspace`] shares with the other kinds of store.
 
+use super::router::{name_shard, split, try_join_all};
 use super::{Keyspace, txn, watcher};
 use crate::transaction::function::put_with_ttl;
 use crate::transaction::view::Source;
 use crate::{ClientError, Level, ReadOptions, Stamped, Store, Watch};
-use concur_kv::keyspace::WatchCursor;
-use concur_kv::{DeleteRange, DeleteReply, KeyValue, Put, PutReply, RangeQuery, Revision, Txn};
-use concur_kv_api::backend::{Backend, Batches, Response};
+use bytes::Bytes;
+use concur_kv::keyspace::{KeyspaceMap, ShardRange, WatchCursor};
+use concur_kv::{DeleteRange, DeleteReply, HistoryQuery, KeyValue, Put, PutReply, RangeQuery, Revision, Txn};
+use concur_kv_api::backend::{Backend, Batches, Response, ShardPage, SingleStore};
 use concur_kv_api::{KeyValueStore, Listing, TxnResult};
+use std::sync::Arc;
 
 impl KeyValueStore for Keyspace {}
 
@@ -45,6 +48,23 @@ impl Backend for Keyspace {
 
     fn send_watch(&self, watch: Watch) -> Response<'_, (Batches, WatchCursor)> {
         Box::pin(watcher::open(&self.router, watch))
+    }
+
+    fn split_range(&self, key: Bytes, range_end: Bytes) -> Response<'_, Vec<ShardRange>> {
+        Box::pin(async move {
+            let split_by = |map: Arc<KeyspaceMap>| std::future::ready(split(&map, &key, &range_end));
+            self.router.with_confirmed_map(&[(&key, &range_end)], split_by).await
+        })
+    }
+
+    fn send_history(&self, queries: Vec<(String, HistoryQuery)>) -> Response<'_, Vec<ShardPage>> {
+        Box::pin(async move {
+            let stores = self.router.stores(queries.iter().map(|(shard, _)| shard.clone()).collect()).await?;
+            let read = |(store, (shard, query)): (Store, (String, HistoryQuery))| async move {
+                store.run_history(query).await.map_err(|error| name_shard(&shard, error))
+            };
+            try_join_all(stores.into_iter().zip(queries).map(read).collect()).await
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
 use crate::access::auth_state::AuthState;
+use crate::access::shared_token::SharedToken;
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
@@ -37,6 +38,7 @@ pub(crate) struct Router {
     pub(super) options: Options,
     /// Asks any node for the routes, and so has no credentials.
     locator: Client,
+    shared_token: Arc<SharedToken>,
     cache: Mutex<RouteCache>,
     /// When the last successful refresh began. It is locked during a refresh.
     refreshed_at: tokio::sync::Mutex<Option<Instant>>,
@@ -64,6 +66,7 @@ impl Router {
             name: name.into(),
             options,
             locator,
+            shared_token: Arc::default(),
             cache: Mutex::default(),
             refreshed_at: Default::default(),
             quorum_refreshed_at: Default::default(),
@@ -166,7 +169,8 @@ impl Router {
         if let Some(client) = cache.clients.get(shard) {
             return Ok(client.clone());
         }
-        let (options, auth) = (Options { namespace: shard.into(), ..self.options.clone() }, AuthState::new(&self.options.token)?);
+        let options = Options { namespace: shard.into(), ..self.options.clone() };
+        let auth = AuthState::of_shard(&self.options.token, self.shared_token.clone())?;
         let client = Client::open_in(Scope::of(shard), self.locator.inner.members.check.clone(), options, auth.into())?;
         client.inner.members.set_members(cache.members.get(shard).map_or(&[], Vec::as_slice), &self.options);
         client.inner.shard_map.get_or_init(|| cache.map.clone());

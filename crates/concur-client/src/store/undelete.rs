@@ -1,18 +1,16 @@
-//! Undoes a deletion from the store's history.
+//! Undoes a deletion, as a revert per key of its one revision.
 
-use crate::Watch;
-use crate::error::{ClientError, failure_in};
+mod before_level_9;
+
+use crate::error::ClientError;
+use crate::keyspace::router::refused;
+use crate::revert::per_key;
+use crate::revert::shard::Target;
 use crate::store::Store;
-use crate::watch::ResumingWatch;
-use bytes::Bytes;
-use concur_kv::{Compare, KeyValue, KvError, LeaseId, Op, OpReply, Put, RangeQuery, Relation, Revision, Target, Txn};
-use concur_kv_api::backend::SingleStore;
-use std::collections::HashSet;
-
-/// The number of keys that are read at once. It leaves room for a transaction's nested operations.
-const PAGE_KEYS: i64 = 100;
-/// The size of a transaction, unless it has only one key.
-const BATCH_BYTES_MAX: usize = 256 << 10;
+use concur_kv::revert::RevertAction;
+use concur_kv::{HistoryError, RangeQuery, Revision, check_range};
+use concur_kv_api::HistoryFilter;
+use concur_kv_api::backend::{HistoryScan, shard_queries};
 
 /// The result of [`Store::undelete`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,95 +26,78 @@ pub struct Undeleted {
 
 impl Store {
     /// Restores the keys that the [deletion](Self::delete_range) of this range removed at `revision`, which its reply reports. It skips
-    /// keys that had a lease, and keys that have been written since. A restored key is a new write.
+    /// keys that had a lease, keys that have been written since, and erased keys. A restored key is a new write.
     ///
     /// The keys return in batches. After a failure, a repetition restores the rest.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] if the history is compacted or erased, also by an erasure that waits for its purge, or has no
-    /// such deletion. Otherwise as for [`txn`](Self::txn).
+    /// [`ClientError::Refused`] if the history is compacted, or has no such deletion. Below feature level 9, an erasure compacts it too.
+    /// Otherwise as for [`txn`](Self::txn).
     pub async fn undelete(&self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>, revision: Revision) -> Result<Undeleted, ClientError> {
-        let range = RangeQuery { revision, ..RangeQuery::range(key, range_end) };
-        let mut counts = Undeleted::default();
-        match self.restore_range(range, &mut counts).await {
-            Err(ClientError::Store(KvError::Compacted) | ClientError::Compacted { .. }) => Err(ClientError::Refused(
-                format!(
-                    "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {} were restored. \
-                 If only some of them were erased, restore narrower ranges",
-                    counts.restored
-                )
-                .into(),
-            )),
-            Err(error) if counts.restored > 0 => Err(ClientError::Unknown(failure_in(
-                format!("{} keys were restored, and a repetition restores the rest", counts.restored),
-                &error,
-            ))),
-            result => result.map(|()| counts),
+        let deletion = RangeQuery { revision, ..RangeQuery::range(key, range_end) };
+        if self.client().id_at_history_level().await?.is_none() {
+            return self.undelete_before_level_9(deletion).await;
+        }
+        check_range(&deletion)?;
+        if revision <= Revision::EMPTY {
+            return Err(no_deletion(revision));
+        }
+
+        let filter = HistoryFilter::range(&deletion.key, &deletion.range_end).since(Revision(revision.0 - 1)).until(revision);
+        match self.revert_deletion(&filter, revision).await {
+            Err(ClientError::History { error: HistoryError::Compacted { .. }, .. }) => Err(history_lost(revision, 0)),
+            result => result,
         }
     }
 
-    async fn restore_range(&self, deletion: RangeQuery, counts: &mut Undeleted) -> Result<(), ClientError> {
-        // Revision 0 would read the current state, and revision 1 is the empty store.
-        let previous_revision = Revision(deletion.revision.0.max(2) - 1);
-        let mut query = RangeQuery { revision: previous_revision, limit: PAGE_KEYS, ..deletion.clone() };
-        let mut page = self.run_strong_range(query.clone()).await?;
-        let remaining = self.run_strong_range(RangeQuery { count_only: true, ..deletion.clone() }).await?;
-        if page.kvs.is_empty() || remaining.count > 0 {
-            return Err(ClientError::Refused(format!("revision {} did not delete this key or range", deletion.revision).into()));
+    async fn revert_deletion(&self, filter: &HistoryFilter, revision: Revision) -> Result<Undeleted, ClientError> {
+        let shards = Target::Store(self.clone()).open_shards(filter).await?;
+        if !self.is_deletion(filter).await? {
+            let may_be_erased = shards.iter().any(|shard| shard.has_later_erasure);
+            return Err(if may_be_erased { history_lost(revision, 0) } else { no_deletion(revision) });
         }
 
-        let deleted_again = self.keys_deleted_after(deletion, remaining.revision).await?;
-        loop {
-            let (leased, mut kvs): (Vec<_>, Vec<_>) = page.kvs.iter().partition(|kv| kv.lease != LeaseId::NONE);
-            counts.leased += leased.len() as u64;
-            counts.rewritten += kvs.extract_if(.., |kv| deleted_again.contains(&kv.key[..])).count() as u64;
+        let summary = per_key::apply(&shards).await?;
+        Ok(Undeleted {
+            restored: summary.count(RevertAction::Restore),
+            rewritten: summary.count(RevertAction::KeepWrittenSince),
+            leased: summary.count(RevertAction::KeepLeased),
+        })
+    }
 
-            let largest_bytes = kvs.iter().map(|kv| 3 * kv.key.len() + kv.value.len()).fold(1, usize::max);
-            for batch in kvs.chunks((BATCH_BYTES_MAX / largest_bytes).max(1)) {
-                let restored = self.put_absent_keys(batch, previous_revision).await?;
-                counts.restored += restored;
-                counts.rewritten += (batch.len() as u64).saturating_sub(restored);
+    /// Whether the filter's revision has deleted some keys of the range, and left none.
+    async fn is_deletion(&self, filter: &HistoryFilter) -> Result<bool, ClientError> {
+        let mut queries = shard_queries(self, filter).await?;
+        for (_, query) in &mut queries {
+            query.changed_only = false;
+            query.keys_only = true;
+        }
+
+        let mut scan = HistoryScan::new(queries);
+        let mut has_deleted = false;
+        // A key whose version ends a page has its change in the next one.
+        let mut live_key = None;
+        while let Some(pages) = scan.next_round(self).await? {
+            for history in pages.into_iter().flat_map(|page| page.page.keys) {
+                if live_key.as_ref().is_some_and(|key| *key != history.key) {
+                    return Ok(false);
+                }
+                let last_version = history.changes.last().or(history.base.as_ref());
+                has_deleted |= last_version.is_some_and(|version| version.version == 0);
+                live_key = last_version.filter(|version| version.version > 0).map(|_| history.key.clone());
             }
-
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
-            query.key = [&last.key[..], &[0]].concat().into();
-            page = self.run_strong_range(query.clone()).await?;
         }
+        Ok(has_deleted && live_key.is_none())
     }
+}
 
-    /// The keys of a range that were deleted after its revision. No comparison can tell them from keys that have stayed absent.
-    async fn keys_deleted_after(&self, range: RangeQuery, current_revision: Revision) -> Result<HashSet<Vec<u8>>, ClientError> {
-        let RangeQuery { key, range_end, revision, .. } = range;
-        let watch = Watch::range(key, range_end).starting_at(revision.next());
-        let mut watcher = ResumingWatch::open(self.client().clone(), watch).await?;
+fn no_deletion(revision: Revision) -> ClientError {
+    refused(format!("revision {revision} did not delete this key or range"))
+}
 
-        let mut keys = HashSet::new();
-        while watcher.delivered_revision() < current_revision {
-            let changes = watcher.next_or_progress().await?;
-            keys.extend(changes.iter().filter(|change| change.value.is_none()).map(|change| change.key.to_vec()));
-        }
-        Ok(keys)
-    }
-
-    /// Writes those of the keys that do not exist, and returns their number. They were read at `revision`.
-    async fn put_absent_keys(&self, kvs: &[&KeyValue], revision: Revision) -> Result<u64, ClientError> {
-        // This read fails the transaction if an erasure has compacted the history, or covers some of these keys and waits for its purge.
-        let range_end = match kvs {
-            [_, .., last] => [&last.key[..], &[0]].concat().into(),
-            _ => Bytes::new(),
-        };
-        let guard = kvs
-            .first()
-            .map(|first| Op::Range(RangeQuery { key: first.key.clone(), range_end, revision, count_only: true, ..RangeQuery::default() }));
-        let puts = kvs.iter().map(|kv| {
-            let is_absent = Compare { key: kv.key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
-            let put = Put { key: kv.key.clone(), value: kv.value.clone(), ..Put::default() };
-            Op::Txn(Txn { compare: vec![is_absent], success: vec![Op::Put(put)], failure: Vec::new() })
-        });
-        let success = guard.into_iter().chain(puts).collect();
-
-        let replies = self.run_txn(Txn { success, ..Txn::default() }).await?.value.replies;
-        Ok(replies.iter().filter(|reply| matches!(reply, OpReply::Txn(put) if put.succeeded)).count() as u64)
-    }
+fn history_lost(revision: Revision, restored_count: u64) -> ClientError {
+    refused(format!(
+        "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {restored_count} were restored"
+    ))
 }

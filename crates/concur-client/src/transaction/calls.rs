@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Adds the namespace's name to the error of an outage.
-    pub(super) fn with_name(&self, error: ClientError) -> ClientError {
+    pub(crate) fn with_name(&self, error: ClientError) -> ClientError {
         if error.is_transient() { ClientError::NotDone(self.named_failure(&error)) } else { error }
     }
 

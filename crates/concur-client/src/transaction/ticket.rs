@@ -1,8 +1,8 @@
 //! `Ticket` is a namespace's answer to `Begin`, which a client caches.
 
 use crate::error::ClientError;
-use concur_kv::Ordering;
 use concur_kv::cross_txn::{LARGE_PART_LEVEL, SNAPSHOT_LEVEL, TxnId};
+use concur_kv::{HISTORY_LEVEL, Ordering};
 use concur_proto::concur::txn::v1::BeginResponse;
 use std::time::Instant;
 
@@ -14,6 +14,7 @@ pub(crate) struct Ticket {
     pub(super) has_scope: bool,
     pub(super) has_snapshots: bool,
     pub(super) has_large_parts: bool,
+    pub(super) has_history: bool,
     pub(super) ordering: Ordering,
 }
 
@@ -27,6 +28,7 @@ impl Ticket {
             has_scope: !response.scope.is_empty(),
             has_snapshots: response.feature_level >= SNAPSHOT_LEVEL,
             has_large_parts: response.feature_level >= LARGE_PART_LEVEL,
+            has_history: response.feature_level >= HISTORY_LEVEL,
             ordering,
         })
     }

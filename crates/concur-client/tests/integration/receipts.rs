@@ -710,7 +710,7 @@ async fn unlisted_receipt_is_repeated_in_a_restored_namespace_without_a_gap() {
 }
 
 #[tokio::test]
-async fn undelete_refuses_the_keys_of_an_unpurged_erasure() {
+async fn undelete_never_restores_the_keys_of_an_unpurged_erasure() {
     let (cluster, admin, endpoint) = start_with_keys(&["ada/name", "bob/name", "cy/name", "eve/name"]).await;
     let store = store_at(&endpoint, "default");
     let deletion = DeleteRange { key: "a".into(), range_end: "d".into(), prev_kv: false };
@@ -719,11 +719,11 @@ async fn undelete_refuses_the_keys_of_an_unpurged_erasure() {
     erase(&admin, "bob/", &EraseWithinOptions::new(HOUR)).await;
 
     // The erasure itself has deleted Eve, and Bob is in the middle of the earlier deletion.
-    for (key, range_end, revision) in [("eve/", "eve0", Revision(deleted_at.0 + 1)), ("a", "d", deleted_at)] {
+    for (key, range_end, revision) in [("eve/", "eve0", Revision(deleted_at.0 + 1)), ("bob/", "bob0", deleted_at)] {
         let refusal = store.undelete(key, range_end, revision).await.unwrap_err();
         assert!(refusal.to_string().contains("compacted or erased"), "{refusal}");
     }
-    assert_eq!(store.undelete("cy/", "cy0", deleted_at).await.unwrap().restored, 1);
-    assert_eq!(keys_of(&endpoint, "default").await, ["cy/name"]);
+    assert_eq!(store.undelete("a", "d", deleted_at).await.unwrap().restored, 2);
+    assert_eq!(keys_of(&endpoint, "default").await, ["ada/name", "cy/name"]);
     cluster.stop().await.unwrap();
 }

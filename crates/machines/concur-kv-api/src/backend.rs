@@ -2,16 +2,20 @@
 //!
 //! A keyspace implements [`Backend`]. A store in one namespace implements [`SingleStore`], from which its backend follows.
 
+use crate::error::history_unsupported;
 use crate::{ClientError, Listing, Stamped, TxnResult, Watch, Watcher};
 use bytes::Bytes;
 use concur_base::{Confirmation, Epoch, Level, Malformed, ReadOptions, Wire};
 use concur_kv::cross_txn::CrossError;
-use concur_kv::keyspace::WatchCursor;
-use concur_kv::{Answer, Command, DeleteReply, KvError, OpReply, Oversized, PutReply, Query, RangeAnswer, Reply, Revision, TxnReply};
+use concur_kv::keyspace::{ShardRange, WatchCursor};
+use concur_kv::{
+    Answer, Command, DeleteReply, HistoryQuery, KvError, OpReply, Oversized, PutReply, Query, RangeAnswer, Reply, Revision, TxnReply,
+};
 use std::fmt::Debug;
 use std::pin::Pin;
 
 pub use crate::calls::{delete, prefix_deletion, put, read, ttl_seconds};
+pub use crate::history::{HistoryScan, ShardPage, check_author_is_visible, history, shard_queries};
 pub use crate::results::{into_reads, listing, txn_result};
 pub use crate::watch::{check_history, start_revision};
 pub use crate::watcher::{Batch, Batches, change, next_batch_or_progress};
@@ -45,6 +49,12 @@ pub trait Backend: Debug + Sync {
 
     /// Creates a watch. Returns its batches, and the position at which they begin.
     fn send_watch(&self, watch: Watch) -> Response<'_, (Batches, WatchCursor)>;
+
+    /// Each shard's share of a range. A single store has the whole range.
+    fn split_range(&self, key: Bytes, range_end: Bytes) -> Response<'_, Vec<ShardRange>>;
+
+    /// Sends history queries to their shards in parallel, as `strong` reads. The pages have the order of the queries.
+    fn send_history(&self, queries: Vec<(String, HistoryQuery)>) -> Response<'_, Vec<ShardPage>>;
 }
 
 /// A store in one namespace, which takes the state machine's commands and queries.
@@ -80,6 +90,24 @@ pub trait SingleStore: Debug + Sync {
     /// Reads a range at the level `strong`.
     fn run_strong_range(&self, query: RangeQuery) -> impl Future<Output = Result<RangeAnswer, ClientError>> + Send {
         async move { Ok(self.run_range(at_level(Level::Strong), query).await?.value) }
+    }
+
+    /// Reads one page of the history, at the level `strong`.
+    fn run_history(&self, query: HistoryQuery) -> impl Future<Output = Result<ShardPage, ClientError>> + Send {
+        async move {
+            let Stamped { value, stamp } = match self.run_query(at_level(Level::Strong), Query::History(Box::new(query))).await {
+                // A member of release 0.1.2 cannot decode the query.
+                Err(ClientError::Store(KvError::Malformed)) => return Err(history_unsupported(self.namespace_name())),
+                result => result?,
+            };
+            match value {
+                Answer::History(page) => {
+                    Ok(ShardPage { shard: self.namespace_name().into(), page: *page, stamp, history: self.latest_history() })
+                }
+                Answer::HistoryRefused(error) => Err(ClientError::History { namespace: self.namespace_name().into(), error }),
+                _ => Err(MISMATCHED_REPLY),
+            }
+        }
     }
 
     /// Runs a transaction, as a `strong` query if it has no writes.
@@ -154,6 +182,20 @@ impl<S: SingleStore> Backend for S {
                 return Err(ClientError::Refused(message.into()));
             }
             self.run_watch(watch).await
+        })
+    }
+
+    fn split_range(&self, key: Bytes, range_end: Bytes) -> Response<'_, Vec<ShardRange>> {
+        Box::pin(std::future::ready(Ok(vec![ShardRange { shard: self.namespace_name().into(), key, range_end }])))
+    }
+
+    fn send_history(&self, queries: Vec<(String, HistoryQuery)>) -> Response<'_, Vec<ShardPage>> {
+        Box::pin(async move {
+            let mut pages = Vec::new();
+            for (_, query) in queries {
+                pages.push(self.run_history(query).await?);
+            }
+            Ok(pages)
         })
     }
 }

@@ -1,7 +1,8 @@
 //! The builders that a store's calls return. Each takes its options, and sends its request when it is awaited.
 
-use crate::backend::{Backend, Response};
-use crate::{ClientError, Listing, Stamped};
+use crate::backend::{Backend, MISMATCHED_REPLY, Response};
+use crate::history::read_at;
+use crate::{ClientError, HistoryPoint, Listing, Stamped};
 use concur_base::{Level, ReadOptions};
 use concur_kv::{DeleteRange, DeleteReply, KeyValue, LEASE_TTL_MAX_S, LeaseId, Put, PutReply, RangeQuery, Revision, SortOrder};
 use std::marker::PhantomData;
@@ -14,6 +15,7 @@ pub struct ReadCall<'a, T> {
     backend: &'a dyn Backend,
     query: RangeQuery,
     options: ReadOptions,
+    point: Option<HistoryPoint>,
     result: PhantomData<fn() -> T>,
 }
 
@@ -40,6 +42,16 @@ impl<T> ReadCall<'_, T> {
     /// Reads the state at a past revision. A keyspace refuses this for a range, because each shard has its own revisions.
     pub fn at_revision(mut self, revision: Revision) -> Self {
         self.query.revision = revision;
+        self.point = None;
+        self
+    }
+
+    /// Reads the state at a past time, revision or cursor. Unlike [`at_revision`](Self::at_revision), it also reaches the history
+    /// before the erasure of other keys. It is refused if a live key of the range has had its history erased.
+    ///
+    /// A keyspace's shards share no instant, so a range across shards takes a time only with a [`level`](Self::level) below `strong`.
+    pub fn at(mut self, point: impl Into<HistoryPoint>) -> Self {
+        self.point = Some(point.into());
         self
     }
 }
@@ -51,7 +63,16 @@ impl<'a> ReadCall<'a, Option<KeyValue>> {
     ///
     /// The same as without the stamp.
     pub fn stamped(self) -> impl Future<Output = Result<Stamped<Option<KeyValue>>, ClientError>> + Send + 'a {
-        self.backend.send_get(self.options, self.query)
+        self.send()
+    }
+
+    fn send(self) -> Response<'a, Stamped<Option<KeyValue>>> {
+        let Self { backend, query, options, point, .. } = self;
+        let Some(point) = point else { return backend.send_get(options, query) };
+        Box::pin(async move {
+            let (listing, stamp) = read_at(backend, options.level, query, point).await?;
+            Ok(Stamped { value: listing.into_iter().next(), stamp: stamp.ok_or(MISMATCHED_REPLY)? })
+        })
     }
 }
 
@@ -96,7 +117,9 @@ impl<'a> IntoFuture for ReadCall<'a, Listing> {
     type IntoFuture = Response<'a, Listing>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.backend.send_range(self.options, self.query)
+        let Self { backend, query, options, point, .. } = self;
+        let Some(point) = point else { return backend.send_range(options, query) };
+        Box::pin(async move { Ok(read_at(backend, options.level, query, point).await?.0) })
     }
 }
 
@@ -182,7 +205,7 @@ impl<'a> IntoFuture for DeleteCall<'a> {
 
 /// Begins a `strong` read.
 pub fn read<T>(backend: &dyn Backend, query: RangeQuery) -> ReadCall<'_, T> {
-    ReadCall { backend, query, options: crate::backend::at_level(Level::Strong), result: PhantomData }
+    ReadCall { backend, query, options: crate::backend::at_level(Level::Strong), point: None, result: PhantomData }
 }
 
 /// Begins a write.

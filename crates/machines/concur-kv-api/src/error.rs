@@ -5,7 +5,7 @@
 use concur_base::helpers::with_remedy;
 use concur_base::{ErrorCause, ErrorMessage, Remedy};
 use concur_kv::cross_txn::CrossError;
-use concur_kv::{KvError, Oversized, Revision};
+use concur_kv::{HistoryError, KvError, Oversized, Revision};
 use std::fmt::Display;
 
 /// The reason why a request failed, and whether it had any effect.
@@ -47,6 +47,14 @@ pub enum ClientError {
     Compacted {
         /// The oldest available revision.
         oldest: Revision,
+    },
+    /// A time or a revision is not in a store's history.
+    #[error("`{namespace}`: {error}")]
+    History {
+        /// The store or the shard.
+        namespace: String,
+        /// The reason, with the points that can be read.
+        error: HistoryError,
     },
     /// The server sent an invalid response.
     #[error("the server sent an invalid response: {0}")]
@@ -121,6 +129,7 @@ impl ClientError {
             Self::NotDone(failure) | Self::Unknown(failure) | Self::Refused(failure) => failure.cause,
             Self::Store(error) => cause_of_store_error(*error),
             Self::Compacted { .. } => ErrorCause::Compacted,
+            Self::History { error, .. } => error.cause(),
             Self::Options(_) | Self::Malformed(_) => ErrorCause::Other,
         }
     }
@@ -271,6 +280,11 @@ pub fn history_ended() -> ClientError {
 pub fn position_outdated(shard: &str) -> ClientError {
     let message = format!("the position is from another history: {shard} was restored, recovered or replaced; read the keys again");
     ClientError::Refused(Failure::special(SpecialCase::PositionOutdated, ErrorCause::HistoryMismatch, message))
+}
+
+/// The error of a store that is too old for the history's query or its guard.
+pub fn history_unsupported(namespace: &str) -> ClientError {
+    ClientError::Refused(format!("`{namespace}`: the history needs feature level 9; upgrade every member first").into())
 }
 
 /// Whether the error is that of [`history_ended`].

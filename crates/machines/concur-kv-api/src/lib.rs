@@ -8,6 +8,7 @@
 pub mod backend;
 mod calls;
 pub mod error;
+mod history;
 mod results;
 mod store;
 mod watch;
@@ -15,6 +16,7 @@ mod watcher;
 
 pub use calls::{DeleteCall, PutCall, ReadCall};
 pub use error::{ClientError, Failure};
+pub use history::{HistoryFilter, HistoryPages, HistoryPoint};
 pub use results::{Listing, Stamp, Stamped, TxnResult};
 pub use store::KeyValueStore;
 pub use watch::Watch;

@@ -6,8 +6,9 @@
 use crate::ClientError;
 use bytes::Bytes;
 use concur_base::Epoch;
-use concur_kv::Revision;
+use concur_kv::cross_txn::TxnId;
 use concur_kv::keyspace::WatchCursor;
+use concur_kv::{Author, Revision, RevisionInfo};
 use futures_core::Stream;
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,6 +16,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// One change of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -24,7 +26,7 @@ pub struct Change {
     pub key: Bytes,
     /// Its new value; `None` if it was deleted.
     pub value: Option<Bytes>,
-    /// The previous value, if the watch has [asked for it](crate::Watch::with_previous) and there was one. Otherwise it is empty.
+    /// The previous value, or empty if there was none. A watch must [ask for it](crate::Watch::with_previous).
     pub previous: Bytes,
     /// Whether [`previous`](Self::previous) is empty only because the history was compacted at this change's revision. Members of release
     /// 0.1.2 do not report that.
@@ -33,6 +35,12 @@ pub struct Change {
     pub revision: Revision,
     /// The store, or the shard of a keyspace, to which the revision belongs.
     pub namespace: Arc<str>,
+    /// When the store made the change, by a member's clock. It is `None` for a change in a tree, or from before feature level 9.
+    pub time: Option<SystemTime>,
+    /// Who made the change. Only an operator with the role `admin`, or a user with the role `root`, sees names.
+    pub author: Author,
+    /// The id that the changes of a transaction across stores or shards share.
+    pub transaction: Option<TxnId>,
 }
 
 /// An open watch: a [`Stream`] that delivers every change once, in order within each store or shard.
@@ -183,8 +191,12 @@ pub fn change(
     value: Option<Bytes>,
     previous: Bytes,
     is_previous_compacted: bool,
+    info: Option<&RevisionInfo>,
 ) -> Change {
-    Change { key, value, previous, is_previous_compacted, revision, namespace: namespace.clone() }
+    let time = info.and_then(|info| UNIX_EPOCH.checked_add(Duration::from_millis(info.time_ms)));
+    let author = info.map_or(Author::Unknown, |info| info.author.clone());
+    let transaction = info.and_then(|info| info.transaction);
+    Change { key, value, previous, is_previous_compacted, revision, namespace: namespace.clone(), time, author, transaction }
 }
 
 #[cfg(test)]
@@ -205,7 +217,8 @@ mod tests {
 
     fn batch(changes: &[(i64, &'static str)], revision: i64) -> Result<Batch, ClientError> {
         let namespace = Arc::from("orders");
-        let changes = changes.iter().map(|&(revision, key)| change(&namespace, Revision(revision), key.into(), None, Bytes::new(), false));
+        let changes =
+            changes.iter().map(|&(revision, key)| change(&namespace, Revision(revision), key.into(), None, Bytes::new(), false, None));
         Ok(Batch { changes: changes.collect(), namespace, history: None, revision: Revision(revision) })
     }
 

@@ -151,7 +151,12 @@ impl StoreClient {
         }
     }
 
-    async fn native_store(&self) -> Result<Store> {
+    /// The native client of the same store, for the calls that etcd lacks.
+    ///
+    /// # Errors
+    ///
+    /// Fails against etcd.
+    pub async fn native_store(&self) -> Result<Store> {
         match &self.transport {
             Transport::Etcd(connection) => open_native_store(connection).await,
             Transport::Native(store) => Ok(store.clone()),

@@ -27,6 +27,7 @@ pub(super) async fn open(store: &Store, watch: Watch) -> Result<(Batches, WatchC
         account: Account::Node,
         // The cursor of an idle watch then advances at the member's interval of progress notifications, and needs no timer here.
         progress_notify: true,
+        revision_info: true,
         ..WatchSpec::default()
     };
     // The watch does not require a leader: nothing changes without one, and the watch continues once a leader is elected.
@@ -61,8 +62,8 @@ async fn read_history(store: &Store, cursor: Option<&WatchCursor>) -> Result<Opt
 }
 
 fn to_batch(namespace: &Arc<str>, history: Option<Epoch>, update: WatchUpdate) -> Result<Batch, ClientError> {
-    let to_change = |KeyChange { key, value, revision, previous, is_previous_compacted }| {
-        change(namespace, Revision(revision.cast_signed()), key, value, previous, is_previous_compacted)
+    let to_change = |KeyChange { key, value, revision, previous, is_previous_compacted, revision_info }| {
+        change(namespace, Revision(revision.cast_signed()), key, value, previous, is_previous_compacted, revision_info.as_deref())
     };
     match update {
         WatchUpdate::Changes(changes, revision) => Ok(Batch {
