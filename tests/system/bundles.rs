@@ -1,5 +1,7 @@
 //! `concur init` and its bundles, on loopback: a cluster is founded, gains a node, loses all disks and is restored.
 
+mod history;
+
 use crate::concur;
 use concur_testkit::{CommandExt, Process, TempDir, free_address, text, wait_for};
 use std::fs;

@@ -1,19 +1,21 @@
 //! `concur get`, `put` and `del`.
 
 use crate::connection::{ConnectArgs, block_on};
+use crate::data::history::NativeTarget;
 use crate::data::lease::parse_ttl;
+use crate::data::point::{describe_point, format_point, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use crate::data::undelete::undo_note;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::terminal::output::{OutputArgs, Table, escape_bytes, write_stdout};
+use crate::terminal::output::{Format, OutputArgs, Table, escape_bytes, write_stdout};
 use bytes::Bytes;
 use clap::Args;
 use concur_base::helpers::pluralise;
 use concur_base::{Level, ReadToken};
 use concur_client::admin;
-use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
+use concur_client::kv::{DeleteRange, DeleteReply, HistoryPoint, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
 use concur_kv_api::Listing;
-use concur_kv_api::backend::{Backend, at_level};
+use concur_kv_api::backend::{self, Backend, at_level};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
@@ -33,6 +35,9 @@ pub(crate) struct GetArgs {
     /// Read at this revision
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
+    /// Read at a past time: 14:02, 20m (ago), RFC 3339, a revision or a cursor. A time across shards needs `--level eventual`
+    #[arg(long, value_parser = parse_point, conflicts_with_all = ["revision", "atomic"], value_name = "TIME")]
+    at: Option<HistoryPoint>,
     /// Lock the shards of a keyspace's range at once, which saves two rounds if its keys keep changing
     #[arg(long, requires = "keyspace", conflicts_with_all = ["level", "revision"])]
     atomic: bool,
@@ -65,7 +70,9 @@ impl GetArgs {
             let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
             let (response, stamp) = self.read(request).await?;
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
-                return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
+                let absence =
+                    self.at.as_ref().map_or("does not exist".into(), |point| format!("did not exist at {}", describe_point(point)));
+                return Err(Failure::new(ExitStatus::Failure, format!("key {} {absence}", self.keys.display_key())));
             }
             if self.value_only {
                 print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1)?;
@@ -75,11 +82,26 @@ impl GetArgs {
             if response.more && !self.count_only {
                 self.output.note_limit("keys");
             }
+            if let Some(point @ HistoryPoint::Time(_)) = &self.at
+                && matches!(self.output.format, Format::Table | Format::Wide)
+            {
+                print_message(MessageKind::Note, &format!("as of {}", describe_point(point)));
+            }
             Ok(())
         })
     }
 
+    async fn read_at(&self, request: RangeQuery, point: HistoryPoint) -> CliResult<RangeAnswer> {
+        let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
+        let call = backend::read::<Listing>(target.backend(), request).level(self.level.unwrap_or(Level::Strong)).at(point);
+        let Listing { revision, kvs, more, count, .. } = target.diagnose(call.await).await?;
+        Ok(RangeAnswer { revision, kvs, more, count })
+    }
+
     async fn read(&self, request: RangeQuery) -> CliResult<(RangeAnswer, Option<Stamp>)> {
+        if let Some(point) = &self.at {
+            return Ok((self.read_at(request, point.clone()).await?, None));
+        }
         if (self.atomic || !self.keys.is_single_key())
             && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
         {
@@ -98,12 +120,15 @@ impl GetArgs {
     }
 
     fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
-        let value = json!({
+        let mut value = json!({
             "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
             "count": response.count,
             "more": response.more,
             "stamp": stamp.map(Stamp::to_json),
         });
+        if let Some(point) = &self.at {
+            value["at"] = format_point(point).into();
+        }
         self.output.print(&value, |is_wide| {
             let text = if self.count_only { format!("{}\n", response.count) } else { key_values_text(&response.kvs, is_wide) };
             text + &stamp.map(Stamp::to_text).unwrap_or_default()

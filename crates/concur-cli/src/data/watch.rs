@@ -3,6 +3,7 @@
 //! The watch resumes after any outage, from the revision after the last one received.
 
 use crate::connection::{ConnectArgs, block_on};
+use crate::data::history::{author_cell, insert_origin, time_cell};
 use crate::data::store::{DataArgs, KeyRangeArgs, warn_if_interrupted};
 use crate::terminal::exit::CliResult;
 use crate::terminal::output::{OutputArgs, escape_bytes, insert_bytes, unless_reader_leaves};
@@ -30,6 +31,9 @@ pub(crate) struct WatchArgs {
     /// Also print the previous value
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
+    /// Also print each change's time, author and transaction
+    #[arg(long)]
+    authors: bool,
     /// Exit after this many changes
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     count: Option<u64>,
@@ -50,16 +54,15 @@ impl WatchArgs {
             if let Some(keyspace) = self.data_args.keyspace(&self.connect_args)? {
                 return self.watch_keyspace(&keyspace, watch).await;
             }
-            let admin = self.connect_args.admin()?;
-            if let Some(namespace) = &self.data_args.namespace_args.namespace {
-                let store = admin.store(namespace).await?;
+            if self.authors || self.data_args.namespace_args.namespace.is_some() {
+                let store = self.data_args.namespace_args.store(&self.connect_args).await?.native_store().await?;
                 let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
                 let next_event = async || Ok(vec![store.client().diagnose(next_change(&mut watcher).await).await?]);
                 return self.print_events(next_event).await;
             }
             let request =
                 pb::WatchCreateRequest { key, range_end, start_revision: self.revision, prev_kv: self.previous, ..Default::default() };
-            let mut watch = EtcdWatch::new(&admin, request);
+            let mut watch = EtcdWatch::new(&self.connect_args.admin()?, request);
             self.print_events(async || Ok(watch.next().await?)).await
         })
     }
@@ -81,7 +84,8 @@ impl WatchArgs {
     async fn print_events<E: Into<Event>>(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<E>>) -> CliResult {
         let mut remaining_count = self.count;
         loop {
-            for event in unless_reader_leaves(next_events()).await??.into_iter().map(E::into) {
+            for mut event in unless_reader_leaves(next_events()).await??.into_iter().map(E::into) {
+                event.origin.take_if(|_| !self.authors);
                 self.output.print_stream_item(&event_json(&event), |is_wide| event_text(&event, is_wide))?;
                 remaining_count = remaining_count.map(|remaining_count| remaining_count - 1);
                 if remaining_count == Some(0) {
@@ -112,12 +116,15 @@ struct Event {
     previous: Option<Bytes>,
     version: i64,
     shard_and_cursor: Option<(String, String)>,
+    /// The native change, for its time, author and transaction.
+    origin: Option<Change>,
 }
 
 impl From<Change> for Event {
-    fn from(Change { key, value, revision, previous, .. }: Change) -> Self {
+    fn from(change: Change) -> Self {
+        let Change { key, value, revision, previous, .. } = change.clone();
         let previous = Some(previous).filter(|previous| !previous.is_empty());
-        Self { key, value, revision: revision.0.unsigned_abs(), previous, version: 0, shard_and_cursor: None }
+        Self { key, value, revision: revision.0.unsigned_abs(), previous, version: 0, shard_and_cursor: None, origin: Some(change) }
     }
 }
 
@@ -132,6 +139,7 @@ impl From<mvccpb::Event> for Event {
             previous: event.prev_kv.map(|kv| kv.value),
             version,
             shard_and_cursor: None,
+            origin: None,
         }
     }
 }
@@ -151,17 +159,24 @@ fn event_json(event: &Event) -> Value {
     if let Some((shard, cursor)) = event.shard_and_cursor.clone() {
         fields.extend([("shard".into(), shard.into()), ("cursor".into(), cursor.into())]);
     }
+    if let Some(change) = &event.origin {
+        insert_origin(&mut fields, change);
+    }
     Value::Object(fields)
 }
 
 fn event_text(event: &Event, is_wide: bool) -> String {
     let kind = if event.value.is_some() { "put" } else { "delete" };
-    let mut text = format!("{:<8}  {kind:<6}  {}", event.revision, escape_bytes(&event.key));
+    let origin = event.origin.as_ref().map(|change| format!("{}  {}  ", time_cell(change.time), author_cell(&change.author)));
+    let mut text = format!("{}{:<8}  {kind:<6}  {}", origin.unwrap_or_default(), event.revision, escape_bytes(&event.key));
     if let Some(value) = &event.value {
         text += &format!("  {}", escape_bytes(value));
     }
     if let Some(previous) = &event.previous {
         text += &format!("  was {}", escape_bytes(previous));
+    }
+    if let Some(id) = event.origin.as_ref().and_then(|change| change.transaction) {
+        text += &format!("  transaction {id}");
     }
     if is_wide && event.version > 0 {
         text += &format!("  version {}", event.version);

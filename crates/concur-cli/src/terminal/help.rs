@@ -54,10 +54,17 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("get", "Read a key, or a range of keys"),
             ("put", "Write a key"),
             ("del", "Delete a key, or a range of keys"),
-            ("undelete", "Restore deleted keys from the history"),
             ("watch", "Print each change of a key or a range"),
             ("txn", "Run a transaction"),
             ("tree", "List, read, write and watch the nodes of a tree"),
+        ],
+    ),
+    (
+        "Inspect and undo changes",
+        &[
+            ("history", "List who changed a key or a range, and when"),
+            ("revert", "Return keys to an earlier time, keeping others' later writes"),
+            ("undelete", "Restore deleted keys from the history"),
         ],
     ),
     (

@@ -104,7 +104,7 @@ fn variable_that_would_select_data_or_consent_is_refused() {
 #[test]
 fn destructive_command_names_all_keys_or_the_end_of_its_range() {
     let dir = TempDir::new("ranges");
-    for verb in ["del", "erase --yes", "undelete --revision 2", "role grant-permission app read"] {
+    for verb in ["del", "erase --yes", "undelete --revision 2", "revert --to 1h --yes", "role grant-permission app read"] {
         // Two spaces make an empty argument.
         for (keys, remedy) in
             [(" --prefix", "--all-keys"), (" --from-key", "--all-keys"), ("a b", "--range-end"), ("a --range-end ", "empty")]

@@ -70,6 +70,7 @@ const DESTRUCTIVE_WORDS: &[&str] = &[
     "reset-root",
     "resolve",
     "restore",
+    "revert",
     "revoke",
     "rm",
 ];
