@@ -6,10 +6,12 @@
 use super::author::Author;
 use crate::Revision;
 use crate::cross_txn::{StoreId, TxnId};
+use crate::hash::hash;
 use crate::record::COUNTER_MAX;
 use bytes::Bytes;
 use concur_base::wire::{put_varint, take_varint};
 use concur_base::{Epoch, GroupId, Malformed, Reader, Wire};
+use std::sync::OnceLock;
 
 const BLOCK_REVISIONS: i64 = 64;
 const AUTHOR_MASK: u8 = 0x3f;
@@ -32,6 +34,8 @@ pub(super) struct Block {
     pub(super) has_transactions: bool,
     /// The size that counts towards the quota.
     pub(super) size_bytes: u64,
+    /// Caches [`digest`](Self::digest) until the next entry.
+    digest: OnceLock<u64>,
 }
 
 /// What the timeline has for one revision.
@@ -60,6 +64,7 @@ impl Block {
             max_ms: 0,
             has_transactions: false,
             size_bytes: BLOCK_OVERHEAD_BYTES,
+            digest: OnceLock::new(),
         }
     }
 
@@ -106,6 +111,7 @@ impl Block {
         }
 
         self.size_bytes += (out.len() - previous_length) as u64;
+        self.digest.take();
         self.entry_count += 1;
         self.last_ms = entry.time_ms;
         self.min_ms = self.min_ms.min(entry.time_ms);
@@ -126,6 +132,10 @@ impl Block {
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (Revision, Entry<'_>)> {
         (self.first_revision.0..).map(Revision).zip(decode_entries(&self.encoded_entries, &self.authors))
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        *self.digest.get_or_init(|| hash(&self.to_bytes()))
     }
 
     pub(super) fn shrink_to_fit(&mut self) {

@@ -10,7 +10,7 @@ use super::block::Block;
 use super::marks::WordId;
 use super::{Header, Timeline};
 use crate::Revision;
-use crate::hash::hash;
+use crate::hash::{hash, hash_pair};
 use bytes::Bytes;
 use concur_base::{Change, Corrupt, Wire, wire_struct};
 use std::ops::RangeInclusive;
@@ -68,7 +68,9 @@ impl Timeline {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        self.state_entries().map(|entry| hash(&entry.to_bytes())).fold(0, u64::wrapping_add)
+        let header = self.header.map_or(0, |header| hash(&header.to_bytes()));
+        let words = self.marks.words.iter().map(|(&(number, plane), &bits)| hash_pair(hash_pair(number as u64, plane), bits));
+        self.blocks.iter().map(Block::digest).chain(words).fold(header, u64::wrapping_add)
     }
 
     /// Loads the next state entry.
