@@ -21,11 +21,11 @@ from typing import NamedTuple
 from render import DATA_DIR, REPOSITORY, write_files
 from tables import Json
 
-TIMEOUT_SECONDS = 600
+TIMEOUT_SECONDS = 900
 # By the name that stands for the path in a command.
 PROGRAMS = {
     "CONCUR": "the concur program that packaging/build ships",
-    "ETCD": "the current etcd",
+    "ETCD": "the current etcd, with etcdctl and etcdutl beside it",
     "OLD_ETCD": "etcd 3.5.1",
     "ZOOKEEPER": "the directory into which tests/compat/zookeeper/run.sh has installed ZooKeeper",
 }
@@ -44,6 +44,7 @@ PUTS_AND_GETS = "--workloads put,get --keys {10000|100}"
 ZOOKEEPER = "python3 tests/compat/zookeeper/compare.py CONCUR ZOOKEEPER --only"
 STRATEGIES = "raft,{multipaxos,zab,fastpaxos,mencius,paxos,|}epaxos"
 SECTIONS = {
+    "features": Section(330, "python3 tools/benchmarks/features/run.py CONCUR ETCD --suites SUITES --registry REGISTRY{| --small}"),
     "etcd": Section(160, f"cargo xtask bench compare --against OLD_ETCD,ETCD {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
     "native": Section(50, f"cargo xtask bench compare --native --against ETCD {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
     "values": Section(40, f"cargo xtask bench compare --against OLD_ETCD,ETCD --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
@@ -92,10 +93,10 @@ def describe_run(programs: dict[str, Path], is_trial: bool) -> Json:
     return run
 
 
-def measure(command: str, programs: dict[str, Path], suites: Path) -> Json | None:
+def measure(command: str, programs: dict[str, Path], rigs: dict[str, Path]) -> Json | None:
     """Returns the command's report, or None if it fails."""
     command = re.sub(r"^cargo xtask bench (\w+)", r"SUITES \1 --concur CONCUR", command)
-    paths = programs | {"SUITES": suites}
+    paths = programs | rigs
     words = [",".join(str(paths.get(name, name)) for name in word.split(",")) for word in command.split()]
     # These variables would change the generator's and the servers' settings without showing in the command.
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("CONCUR_", "ETCD_", "JVM_FLAGS", "STRATEGY"))}
@@ -126,6 +127,7 @@ def parse_options() -> argparse.Namespace:
         flag = "--" + name.lower().replace("_", "-")
         parser.add_argument(flag, dest=name, type=Path, metavar="PATH", required="--list" not in sys.argv, help=description)
     parser.add_argument("--suites", type=Path, metavar="PATH", required="--list" not in sys.argv, help="the program of tools/bench-suites")
+    parser.add_argument("--registry", type=Path, metavar="PATH", required="--list" not in sys.argv, help="concur-under-test, which has a typed machine")
     parser.add_argument("--fresh", action="store_true", help="discard the data of all sections first")
     parser.add_argument("--trial", type=Path, metavar="DIR", help="use tiny sizes, and write below DIR instead of the repository")
     parser.add_argument("--list", action="store_true", help="only print the sections, with their estimated durations on two cores")
@@ -162,7 +164,7 @@ def main() -> None:
     for name in options.sections or [name for name in SECTIONS if not (directory / f"{name}.json").exists()]:
         command, started_at = re.sub(r"\{(.*?)\|(.*?)\}", r"\2" if options.trial else r"\1", SECTIONS[name].command), time.monotonic()
         print(f"== {name}: {command}", flush=True)
-        report = measure(command, programs, options.suites.resolve())
+        report = measure(command, programs, {"SUITES": options.suites.resolve(), "REGISTRY": options.registry.resolve()})
         # A build may have replaced a program meanwhile.
         check_run()
         if has_empty_window(report) and not options.trial:

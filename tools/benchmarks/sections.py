@@ -6,6 +6,7 @@ from itertools import product
 from statistics import mean, median
 
 from charts import Ranges, bar_chart, line_chart, range_chart
+from feature_table import format_results, gap
 from tables import ADVANTAGE_MIN, BASELINE, CONCUR, Json, Metric, comparison_table, number, table
 
 # Each system's load reports for one case, in round order.
@@ -13,6 +14,7 @@ Runs = dict[str, list[Json]]
 # For each floor and system, the median and the p99. All are in milliseconds.
 Latencies = dict[float, dict[str, tuple[float, float]]]
 
+WORST_ROW_COUNT = 10
 RATE, P50, P99, CPU, MEMORY = "operations/s", "median latency, ms", "p99 latency, ms", "server CPU per operation, µs", "memory per member, MiB"
 # A quantity's name in a sentence, and its value in a load report.
 QUANTITIES: dict[str, tuple[str, Callable[[Json], float]]] = {
@@ -82,6 +84,18 @@ def note_failures(counts: dict[str, int]) -> Iterator[str]:
 def note_load_failures(cases: dict[str, Runs]) -> Iterator[str]:
     all_runs = {f"{system}: {label}": reports for label, runs in cases.items() for system, reports in runs.items()}
     return note_failures({name: sum(sum(run["errors"].values()) + run["missing"] for run in reports) for name, reports in all_runs.items()})
+
+
+def render_features(page: Page, report: Json) -> Iterator[str]:
+    # The results are sorted, so each feature and interface keeps its worse size.
+    worst: dict[tuple[str, str], Json] = {}
+    for result in report["results"]:
+        worst.setdefault((result["feature"], result["interface"]), result)
+
+    yield format_results(list(worst.values())[:WORST_ROW_COUNT])
+    close_count = sum(gap(result)[0] < 2 for result in worst.values())
+    yield f"The gap is below 2 in {close_count} of all {len(worst)} pairs of a feature and an interface."
+    page.add_details("Every feature", report, [format_results(report["results"])])
 
 
 def render_etcd(page: Page, report: Json) -> Iterator[str]:
@@ -391,6 +405,7 @@ def render_distances(page: Page, report: Json) -> Iterator[str]:
 
 
 RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {
+    "features": render_features,
     "etcd": render_etcd,
     "open-loop": render_open_loop,
     "native": render_native,

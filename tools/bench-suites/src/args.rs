@@ -36,6 +36,34 @@ pub(crate) enum Suite {
     Paging(PagingArgs),
     /// Measure the latency of concurrent puts and strong reads in Concur and etcd clusters whose voters are 1 to 100 ms apart.
     Distances(DistancesArgs),
+    /// Make the Rust client's calls for tools/benchmarks/features.
+    #[command(hide = true)]
+    Drive(DriveArgs),
+    /// Give running processes a CPU quota, until standard input ends.
+    #[command(hide = true)]
+    Throttle(ThrottleArgs),
+}
+
+/// Arguments of `cargo xtask bench drive`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DriveArgs {
+    /// The client profile.
+    pub(crate) profile: PathBuf,
+    /// The name of the feature.
+    pub(crate) feature: String,
+    /// The size of its input.
+    pub(crate) size: usize,
+}
+
+/// Arguments of `cargo xtask bench throttle`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ThrottleArgs {
+    /// Each process's share of one core.
+    #[arg(long)]
+    pub(crate) percent: u32,
+    /// The processes, which must have ended before standard input does.
+    #[arg(required = true)]
+    pub(crate) pids: Vec<u32>,
 }
 
 /// The two binaries of a comparison.

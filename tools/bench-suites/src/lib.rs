@@ -10,6 +10,7 @@ mod comparison;
 mod delayed_link;
 mod disk_probe;
 mod distances;
+mod feature_driver;
 mod flood;
 mod idle_leases;
 mod large_store;
@@ -23,7 +24,7 @@ mod resource_limit;
 mod scale;
 mod sync_trace;
 
-use args::{Cli, FloodArgs, Suite};
+use args::{Cli, FloodArgs, Suite, ThrottleArgs};
 use clap::Parser;
 use concur_bench::{BenchError, OutputFormat, print_progress, to_json, write_stdout};
 use flood::{FloodReport, GoodputChart};
@@ -73,6 +74,8 @@ fn run(suite: &Suite) -> Result<(), BenchError> {
             write_report(&distances::run(args, print_progress)?, report_format::format_distances, args.json_file.as_deref(), args.output)
         }
         Suite::Flood(args) => run_flood(args),
+        Suite::Drive(args) => feature_driver::run(args),
+        Suite::Throttle(args) => throttle(args),
     }
 }
 
@@ -88,6 +91,7 @@ fn check_output_files(suite: &Suite) -> Result<(), BenchError> {
         Suite::Paging(args) => vec![&args.json_file],
         Suite::Distances(args) => vec![&args.json_file],
         Suite::Flood(args) => vec![&args.json_file, &args.svg_file],
+        Suite::Drive(_) | Suite::Throttle(_) => Vec::new(),
     };
     let has_no_directory = |file: &&PathBuf| file.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
     match files.into_iter().flatten().find(has_no_directory) {
@@ -104,6 +108,15 @@ fn run_flood(args: &FloodArgs) -> Result<(), BenchError> {
     }
     let Some(file) = &args.svg_file else { return Ok(()) };
     write_file(file, concur_charts::svg(&GoodputChart(&report)))
+}
+
+/// Lets a script use the quotas. It prints a line once they apply.
+fn throttle(args: &ThrottleArgs) -> Result<(), BenchError> {
+    let hold_quotas = || {
+        println!("throttled");
+        std::io::stdin().lines().map_while(Result::ok).for_each(drop);
+    };
+    with_cpu_quotas(&args.pids, args.percent, hold_quotas).map_err(BenchError::MeasurementFailed)
 }
 
 /// Writes a suite's report to stdout and, if requested, to a JSON file.

@@ -165,7 +165,7 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("scrub", Measures, measure_scrub).needs(&["shipped"]).reads(&[PROGRAM, SYSTEM_TESTS]).counts("keys", 1_000_000, 20_000),
     Check::new("backups", Measures, measure_backups)
         .needs(&["shipped"])
-        .reads(&[PROGRAM, Code(&["tests/compat"])])
+        .reads(&[PROGRAM, Code(&["tests/compat", "tests/keyspaces", "tools/bench-suites"])])
         .counts("keys", 1_000_000, 20_000),
     Check::new("bench", Measures, run_benchmarks)
         .needs(&["bench-suites"])
@@ -292,8 +292,12 @@ fn measure_scrub(options: &Options) -> Result<()> {
 }
 
 fn measure_backups(options: &Options) -> Result<()> {
-    tools::require(&["etcdctl", "python3"])?;
-    script("tests/compat/backup_cost.py").arg(shipped_program()).arg(options.count.to_string()).arg(tools::current_etcd()?).run()
+    ensure!(tools::is_root()?, "this part needs root, to create cgroups");
+    tools::require(&["etcdctl", "openssl", "python3"])?;
+    script("tests/compat/backup_cost.py").arg(shipped_program()).arg(options.count.to_string()).arg(tools::current_etcd()?).run()?;
+
+    // The suites only create the cgroups, so their debug build suffices.
+    script("tests/keyspaces/throttled_backup.py").arg(shipped_program()).arg(target_path("debug/concur-bench-suites")).run()
 }
 
 fn run_bucket_tests(options: &Options) -> Result<()> {
@@ -318,6 +322,7 @@ fn run_lock_tests(options: &Options) -> Result<()> {
 }
 
 fn run_recipe_tests(options: &Options) -> Result<()> {
+    system_tests("bundles::history --ignored")?.run()?;
     system_tests("watches:: --ignored --test-threads 4")?.run()?;
     system_tests("recipes:: --ignored --nocapture")?.env("CONCUR_RECIPE_ROUNDS", options.count.to_string()).run()
 }

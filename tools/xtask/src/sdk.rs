@@ -69,7 +69,7 @@ pub(crate) fn install_from_source() -> Result<()> {
 }
 
 /// Installs packages into a virtual environment, and returns its interpreter.
-fn install_python(venv: &Path, pip_arguments: &[&str]) -> Result<PathBuf> {
+pub(crate) fn install_python(venv: &Path, pip_arguments: &[&str]) -> Result<PathBuf> {
     let python = venv.join("bin/python");
     if !venv.join("bin/pip").exists() {
         tools::require_venv()?;
