@@ -1,6 +1,7 @@
 //! The choice of a node, and the connection to it.
 
 pub(crate) mod address;
+pub(crate) mod channel;
 pub(crate) mod cluster_check;
 pub(crate) mod distance;
 pub(crate) mod headers;

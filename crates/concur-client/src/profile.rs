@@ -5,8 +5,8 @@
 //! Errors name keys and paths, but quote no other text of a file, because a password may have been put in the wrong place.
 
 use crate::connection::address::is_same_address;
+use crate::connection::channel::Usage;
 use crate::connection::link::LinkDialer;
-use crate::connection::pool::PING_TIMEOUT;
 use crate::{ClientError, Login, Options};
 use concur_directory::ClusterIdentity;
 use concur_tls::{Dialer, TlsOptions, TlsPolicy};
@@ -155,7 +155,7 @@ impl Profile {
             return Err(refusal("that endpoint is not listed, and there is no `ca_file` to verify it"));
         }
 
-        let dialer = LinkDialer::new(self.dialer()?, PING_TIMEOUT);
+        let dialer = LinkDialer::new(self.dialer()?, Usage::Data);
         let shown = fetch_cluster_identity(&dialer, endpoint, timeout).await;
         let shown = shown.map_err(|reason| refusal(&format!("that endpoint is not listed, and cannot be verified: {reason}")))?;
 
@@ -273,7 +273,7 @@ fn is_endpoint_url(url: &str) -> bool {
 }
 
 async fn fetch_cluster_identity(dialer: &LinkDialer, endpoint: &str, timeout: Duration) -> Result<ClusterIdentity, String> {
-    let opening = dialer.clone().open(concur_tls::address(endpoint));
+    let opening = dialer.clone().open(concur_tls::address(endpoint), None);
     match tokio::time::timeout(timeout, opening).await {
         Ok(Ok(link)) => link.cluster.ok_or_else(|| "it reports no cluster".into()),
         Ok(Err(error)) => Err(error.to_string()),

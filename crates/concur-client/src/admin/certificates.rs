@@ -41,7 +41,7 @@ impl Admin {
     /// Fails if no endpoint responds, or the cluster is protected and the user is not an operator. A silent node is part of the result.
     pub async fn certificates(&self) -> Result<Vec<NodeCertificates>> {
         let view = self.list_all_namespaces().await?;
-        let mut connector = self.directory().await?.connector;
+        let mut connector = self.directory().await?.connector.with_own_connections();
         connector.options.timeout = connector.options.timeout.max(STATUS_TIMEOUT_MIN);
         let responses = join_all(view.nodes.iter().map(|node| fetch_reports(&connector, node))).await;
 

@@ -12,6 +12,7 @@ use crate::connection::scope::Scope;
 use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
 use concur_directory::Goal;
 use concur_tls::ConnectCause;
+use futures_util::stream::{self, StreamExt};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -21,7 +22,11 @@ const SPREAD_WARNING: &str = "the proxy chooses a node for each request, so keys
 /// How long the nodes may take to show a new namespace. It exceeds the time for which a node waits for a silent member.
 const NEW_NAMESPACE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// An operator's client of a whole cluster. It finds each namespace's members, and logs in where needed. Clones share their sessions.
+/// How many namespaces an operation serves at once. More would gain little, and delay the heartbeats of a node that lacks CPU.
+pub(super) const PARALLEL_CALLS_MAX: usize = 8;
+
+/// An operator's client of a whole cluster. It finds each namespace's members, and logs in where needed. Its operations and its
+/// clones share their sessions, and one connection to each node.
 ///
 /// # Examples
 ///
@@ -58,7 +63,7 @@ impl Admin {
         options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
         let (scope, purpose) = (Scope::Cluster, Purpose::Operator);
         Ok(Self::new(Connector {
-            check: ClusterCheck::new(&options),
+            check: ClusterCheck::for_administration(&options),
             options,
             auth: None,
             scope,
@@ -165,12 +170,9 @@ impl Admin {
 
     /// Gives the reachable nodes a few seconds in all to show some new namespaces.
     pub(super) async fn await_new_namespaces(&self, names: &[&str]) {
-        let confirm_each = async {
-            for name in names {
-                // A member confirms the settings only once it runs the namespace. One that does not keeps trying.
-                let _ = self.wait_for_settings(name).await;
-            }
-        };
+        // A member confirms the settings only once it runs the namespace. One that does not keeps trying.
+        let confirmations = Vec::from_iter(names.iter().map(|name| self.wait_for_settings(name)));
+        let confirm_each = stream::iter(confirmations).buffer_unordered(PARALLEL_CALLS_MAX).count();
         let _ = tokio::time::timeout(NEW_NAMESPACE_WAIT_MAX, Box::pin(confirm_each)).await;
     }
 

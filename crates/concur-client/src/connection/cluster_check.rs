@@ -8,33 +8,30 @@
 
 use crate::Options;
 use crate::connection::address::is_same_address;
+use crate::connection::channel::{ChannelState, Socket, Usage};
 use crate::connection::distance::Distance;
-use crate::connection::link::{Link, LinkDialer};
-use crate::connection::pool::{ConnectionPool, PING_TIMEOUT};
+use crate::connection::link::{Link, LinkDialer, Sampler};
+use crate::connection::pool::{ConnectionKey, ConnectionPool, SharedConnection};
 use crate::connection::relay::{Relay, RelayHooks, SpreadWarning, lock};
 use crate::retry::failures::{RecentFailures, timeout_failure};
 use concur_directory::ClusterIdentity;
 use concur_tls::{ConnectCause, ConnectFailure, Dialer, InProcessEndpoint};
-use futures_util::future::{BoxFuture, Either, select_ok};
+use futures_util::future::{BoxFuture, Either, maybe_done, select_ok};
 use futures_util::stream::BoxStream;
-use hyper_util::rt::TokioIo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::codegen::Service;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Channel;
 
-/// The interval and the timeout of HTTP/2 pings. etcd closes a connection that pings more often than every five seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a sampler waits before it opens another connection.
+const SAMPLE_DELAY: Duration = Duration::from_millis(250);
 /// How long an advertised address may be silent before its node is also sought behind the endpoints.
 const DETOUR_DELAY: Duration = Duration::from_millis(250);
 /// A connection that is silent for this long may have reached another node than those that have responded.
@@ -58,24 +55,31 @@ pub(crate) struct ClusterCheck {
     needs_detours: Arc<AtomicBool>,
     pub(crate) spread_warning: SpreadWarning,
     /// The connections that this check guards. All clients with this check share them.
-    pub(crate) connections: Arc<ConnectionPool>,
+    connections: Arc<ConnectionPool>,
+    usage: Usage,
+    /// Whether the connections stay open between their users.
+    retains_connections: bool,
     pub(crate) failures: Arc<RecentFailures>,
     pub(crate) distance: Arc<Distance>,
 }
 
 /// Connects one channel to its address.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct CheckedConnector {
     check: Arc<ClusterCheck>,
     address: String,
-    ping_timeout: Duration,
-    /// Changes before the channel can reach another node. Without it, the channel keeps its node behind a load balancer.
-    connect_count: Option<Arc<AtomicU64>>,
+    /// Changes before the channel can reach another node.
+    pub(crate) connect_count: Arc<AtomicU64>,
 }
 
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+/// A channel to a node of the cluster.
+#[derive(Debug)]
+pub(crate) struct CheckedChannel {
+    pub(crate) channel: Channel,
+    pub(crate) state: Arc<ChannelState>,
+    /// Whether it began on its link's socket, without a relay.
+    pub(crate) is_direct: bool,
+}
 
 impl ClusterCheck {
     pub(crate) fn new(options: &Options) -> Arc<Self> {
@@ -97,9 +101,24 @@ impl ClusterCheck {
             needs_detours: Arc::default(),
             spread_warning: SpreadWarning::default(),
             connections: Arc::default(),
+            usage: Usage::Data,
+            retains_connections: false,
             failures: Arc::default(),
             distance: Arc::default(),
         })
+    }
+
+    /// A check whose connections serve one operation after another.
+    #[cfg(feature = "admin")]
+    pub(crate) fn for_administration(options: &Options) -> Arc<Self> {
+        let check = Arc::unwrap_or_clone(Self::new(options));
+        Arc::new(Self { usage: Usage::Administration(options.timeout), retains_connections: true, ..check })
+    }
+
+    /// The same check, for data clients.
+    #[cfg(feature = "admin")]
+    pub(crate) fn for_data(&self) -> Arc<Self> {
+        Arc::new(Self { usage: Usage::Data, ..self.clone() })
     }
 
     /// The cluster of the latest connection.
@@ -114,26 +133,26 @@ impl ClusterCheck {
         Arc::new(Self { identity: Arc::new(self.identity().into()), is_pinned: true, connections: Arc::default(), ..self.clone() })
     }
 
-    /// The same check, for a client that must not queue behind the requests of the others.
+    /// The same check, with new connections: they show the present state of the nodes, and no other client's requests delay them.
     pub(crate) fn with_own_connections(&self) -> Arc<Self> {
         Arc::new(Self { connections: Arc::default(), ..self.clone() })
     }
 
-    /// Opens a connection that no client shares.
-    pub(crate) async fn connect(self: &Arc<Self>, address: &str, time_max: Duration) -> Result<Channel, ConnectFailure> {
-        let ping_timeout = PING_INTERVAL.max(time_max);
-        let connector = CheckedConnector { check: self.clone(), address: concur_tls::address(address), ping_timeout, connect_count: None };
-        let endpoint = Endpoint::from_shared(concur_tls::url(address)).map_err(|error| ConnectFailure::of(&error))?;
-        let endpoint = endpoint.connect_timeout(time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(ping_timeout);
-
-        concur_tls::await_first_lookup(address).await;
-        let started_at = std::time::Instant::now();
-        let channel = timeout(time_max, endpoint.connect_with_connector(connector)).await.map_err(|_| timeout_failure())?;
-        channel.map_err(|error| if started_at.elapsed() >= time_max { timeout_failure() } else { ConnectFailure::of(&error) })
+    /// The shared connection to an address. Only watches use an `index` above 0.
+    pub(crate) fn connection(&self, address: &str, index: usize) -> Arc<SharedConnection> {
+        let address = concur_tls::address(address);
+        let key = ConnectionKey { address: address.clone(), usage: self.usage, index };
+        // A connection that referred to its own pool would never be freed.
+        let connector = || CheckedConnector { check: self.with_own_connections(), address, connect_count: Arc::default() };
+        self.connections.get(key, self.retains_connections && index == 0, connector)
     }
 
-    pub(crate) fn shared_connector(self: &Arc<Self>, address: &str, connect_count: Arc<AtomicU64>) -> CheckedConnector {
-        CheckedConnector { check: self.clone(), address: address.into(), ping_timeout: PING_TIMEOUT, connect_count: Some(connect_count) }
+    /// Opens the shared connection to an address, unless it is open.
+    #[cfg(feature = "admin")]
+    pub(crate) async fn connect(&self, address: &str, time_max: Duration) -> Result<Channel, ConnectFailure> {
+        concur_tls::await_first_lookup(address).await;
+        let connection = self.connection(address, 0);
+        Ok(connection.open(time_max, None).await?.checked.channel.clone())
     }
 
     /// The endpoints that may be load balancers. One that has not responded yet counts, unless another is a node's own address.
@@ -173,7 +192,7 @@ impl ClusterCheck {
     }
 
     async fn list_nodes_behind(self: Arc<Self>, balancer: String, addresses: mpsc::UnboundedSender<String>) {
-        let mut sampler = LinkDialer::new(self.dialer.clone(), PING_INTERVAL).sample(&balancer);
+        let mut sampler = self.sample(&self.link_dialer(), &balancer);
         let mut listed = BTreeSet::new();
         while !addresses.is_closed() {
             let result = timeout(self.distance.stretch(STRAGGLER_TIMEOUT), sampler.next()).await;
@@ -196,7 +215,7 @@ impl ClusterCheck {
 
     /// Opens links to a load balancer until one reaches the node with this name or advertised address.
     async fn seek(self: Arc<Self>, dialer: LinkDialer, balancer: String, node: String) -> io::Result<Link> {
-        let mut sampler = dialer.sample(&balancer);
+        let mut sampler = self.sample(&dialer, &balancer);
         while let Some(link) = sampler.next().await {
             let may_have_others = self.record_link(&link);
             if [&link.node, &link.advertised_address].into_iter().flatten().any(|name| *name == node) {
@@ -207,6 +226,14 @@ impl ClusterCheck {
             }
         }
         Err(sampler.failure.unwrap_or_else(|| io::Error::other(format!("{balancer} does not lead to {node}"))))
+    }
+
+    fn link_dialer(&self) -> LinkDialer {
+        LinkDialer::new(self.dialer.clone(), self.usage)
+    }
+
+    fn sample(&self, dialer: &LinkDialer, balancer: &str) -> Sampler {
+        dialer.sample(balancer, self.distance.stretch(SAMPLE_DELAY))
     }
 
     /// Returns whether the link's address may be a load balancer's.
@@ -235,7 +262,7 @@ impl ClusterCheck {
     /// Whether an endpoint shows the new cluster, and none the old one.
     async fn is_replaced(&self, dialer: &LinkDialer, old: &ClusterIdentity, new: &ClusterIdentity) -> bool {
         // A hung endpoint must leave time for the connection that is waiting.
-        let open = |endpoint: &String| timeout(self.timeout / 2, dialer.clone().open(endpoint.clone()));
+        let open = |endpoint: &String| timeout(self.timeout / 2, dialer.clone().open(endpoint.clone(), None));
         let openings: JoinSet<_> = self.endpoints.iter().map(open).collect();
         let links = openings.join_all().await;
 
@@ -246,63 +273,113 @@ impl ClusterCheck {
 }
 
 impl CheckedConnector {
-    async fn open(self) -> io::Result<Box<dyn Socket>> {
-        let (check, dialer) = (&self.check, &LinkDialer::new(self.check.dialer.clone(), self.ping_timeout));
-        let balancers = check.balancers();
-        if let Some((endpoint, node)) = self.address.split_once('#')
-            && check.endpoints.iter().any(|known| known == endpoint)
-        {
-            let link = check.clone().seek(dialer.clone(), endpoint.into(), node.into()).await?;
-            return Ok(self.relay(dialer, link));
+    pub(crate) fn usage(&self) -> Usage {
+        self.check.usage
+    }
+
+    /// Opens the channel, on one socket. See [`SharedConnection::open`] for `preview`.
+    pub(crate) async fn connect(
+        &self,
+        time_max: Duration,
+        preview: Option<oneshot::Sender<Channel>>,
+    ) -> Result<CheckedChannel, ConnectFailure> {
+        let dialer = self.check.link_dialer();
+        let link = timeout(time_max, self.open_link(&dialer, time_max, preview)).await.map_err(|_| timeout_failure())?;
+        let link = link.map_err(|error| ConnectFailure::of(&error))?;
+
+        let is_direct = self.is_direct(&link);
+        let state = if is_direct { link.state.clone() } else { Arc::default() };
+        let connector = self.clone();
+        state.reconnect_with(Box::new(move || {
+            connector.connect_count.fetch_add(1, Ordering::Relaxed);
+            let socket = timeout(time_max, connector.clone().reconnect(time_max));
+            Box::pin(async move { socket.await? })
+        }));
+
+        let channel = if is_direct {
+            link.channel
+        } else {
+            let socket = self.relay(&dialer, link);
+            state.open_channel(socket, &self.address, self.usage(), dialer).map_err(|error| ConnectFailure::of(&error))?
+        };
+        Ok(CheckedChannel { channel, state, is_direct })
+    }
+
+    /// The next socket of a channel. Its waiting requests cannot follow a question on that socket, so a link asks on a second one.
+    async fn reconnect(self, time_max: Duration) -> io::Result<Box<dyn Socket>> {
+        let dialer = self.check.link_dialer();
+        let expects_relay = self.named_node().is_some() || self.check.is_indirect(&self.address);
+        let mut socket = pin!(maybe_done(self.check.dialer.dial(&self.address)));
+        let mut opening = pin!(self.open_link(&dialer, time_max, None));
+        let link = tokio::select! {
+            link = &mut opening => link?,
+            () = &mut socket, if !expects_relay => opening.await?,
+        };
+        if !self.is_direct(&link) {
+            return Ok(self.relay(&dialer, link));
         }
+
+        socket.as_mut().await;
+        Ok(Box::new(socket.take_output().expect("the future is done")?))
+    }
+
+    fn is_direct(&self, link: &Link) -> bool {
+        link.address == self.address && !link.is_indirect()
+    }
+
+    /// The parts of `ENDPOINT#NAME`.
+    fn named_node(&self) -> Option<(&str, &str)> {
+        self.address.split_once('#').filter(|(endpoint, _)| self.check.endpoints.iter().any(|known| known == endpoint))
+    }
+
+    /// A verified link to the address's node, perhaps through a load balancer.
+    async fn open_link(&self, dialer: &LinkDialer, time_max: Duration, preview: Option<oneshot::Sender<Channel>>) -> io::Result<Link> {
+        let check = &self.check;
+        if let Some((endpoint, node)) = self.named_node() {
+            return check.clone().seek(dialer.clone(), endpoint.into(), node.into()).await;
+        }
+        let balancers = check.balancers();
         if balancers.is_empty() || check.endpoints.contains(&self.address) {
-            return self.dial(dialer).await;
+            return self.dial(dialer, preview).await;
         }
 
         let seek = |balancer| Box::pin(check.clone().seek(dialer.clone(), balancer, self.address.clone()));
         let mut detour = select_ok(balancers.into_iter().map(seek));
-        let head_start = if check.needs_detours.load(Ordering::Relaxed) { Duration::ZERO } else { DETOUR_DELAY };
+        let head_start = if check.needs_detours.load(Ordering::Relaxed) {
+            Duration::ZERO
+        } else {
+            // The detour takes longer than a direct connection, and must still fit into the time.
+            check.distance.stretch(DETOUR_DELAY).min(DETOUR_DELAY.max(time_max / 8))
+        };
         let delayed_detour = async {
             tokio::time::sleep(head_start).await;
             (&mut detour).await
         };
 
-        let mut direct = pin!(self.dial(dialer));
+        let mut direct = pin!(self.dial(dialer, preview));
         let first_result = tokio::select! {
             result = &mut direct => Either::Left(result),
             result = delayed_detour => Either::Right(result),
         };
         check.needs_detours.store(matches!(first_result, Either::Right(Ok(_))), Ordering::Relaxed);
         match first_result {
-            Either::Left(Ok(socket)) => Ok(socket),
-            Either::Left(Err(error)) => detour.await.map(|(link, _)| self.relay(dialer, link)).or(Err(error)),
-            Either::Right(Ok((link, _))) => Ok(self.relay(dialer, link)),
+            Either::Left(Ok(link)) | Either::Right(Ok((link, _))) => Ok(link),
+            Either::Left(Err(error)) => detour.await.map(|(link, _)| link).or(Err(error)),
             Either::Right(Err(_)) => direct.await,
         }
     }
 
-    /// Connects to the address itself. A channel cannot take over a link's socket, so a second one is opened meanwhile.
-    async fn dial(&self, dialer: &LinkDialer) -> io::Result<Box<dyn Socket>> {
+    /// Connects to the address itself.
+    async fn dial(&self, dialer: &LinkDialer, preview: Option<oneshot::Sender<Channel>>) -> io::Result<Link> {
         let Self { check, address, .. } = self;
         if check.requires_tls && !concur_tls::is_tls(address) {
             return Err(io::Error::other("it has no TLS, and the credentials are sent in plaintext only if an endpoint is plaintext"));
         }
 
-        let expects_relay = check.is_indirect(address);
-        let mut socket = pin!(futures_util::future::maybe_done(check.dialer.dial(address)));
-        let mut opening = pin!(dialer.clone().open(address.clone()));
-        let link = tokio::select! {
-            link = &mut opening => link?,
-            () = &mut socket, if !expects_relay => opening.await?,
-        };
+        let link = dialer.clone().open(address.clone(), preview.filter(|_| !check.is_indirect(address))).await?;
         check.record_link(&link);
         check.verify(dialer, &link).await?;
-        if link.is_indirect() {
-            return Ok(self.relay(dialer, link));
-        }
-
-        socket.as_mut().await;
-        Ok(Box::new(socket.take_output().expect("the future is done")?))
+        Ok(link)
     }
 
     fn relay(&self, dialer: &LinkDialer, link: Link) -> Box<dyn Socket> {
@@ -313,25 +390,8 @@ impl CheckedConnector {
             Box::pin(async move { seek.await? })
         };
 
-        let (spread_warning, connect_count) = (self.check.spread_warning.clone(), self.connect_count.clone());
+        let spread_warning = self.check.spread_warning.clone();
+        let connect_count = (self.usage() == Usage::Data).then(|| self.connect_count.clone());
         Box::new(Relay::start(dialer, link, RelayHooks { reopen: Box::new(reopen), spread_warning, connect_count }))
-    }
-}
-
-impl Service<Uri> for CheckedConnector {
-    type Response = TokioIo<Box<dyn Socket>>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        if let Some(connect_count) = &self.connect_count {
-            connect_count.fetch_add(1, Ordering::Relaxed);
-        }
-        let socket = self.clone().open();
-        Box::pin(async move { socket.await.map(TokioIo::new) })
     }
 }

@@ -1,24 +1,27 @@
 //! A `Link` is an HTTP/2 connection whose server has said which node it is, and a `Sampler` finds the nodes behind a load balancer.
 
 use crate::connection::address::origin_of;
-use crate::connection::pool::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, STREAM_WINDOW_BYTES};
+use crate::connection::channel::{ChannelState, Usage};
 use bytes::Bytes;
 use concur_base::Wire;
 use concur_directory::ClusterIdentity;
 use concur_tls::{ConnectFailure, Dialer, InProcessEndpoint};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::rt::Executor;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tonic::body::Body;
+use tonic::codegen::Service;
 use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::transport::channel::ResponseFuture;
 
 /// A node's name. In a request, every other node refuses it unread.
 pub(crate) const NODE_HEADER: &str = "concur-node";
@@ -29,11 +32,11 @@ const PEER_ROUND_TRIP_HEADER: &str = "concur-peer-round-trip-ms";
 /// A balancer that chooses at random hides a node from this many tries per other node with a probability below 0.03%.
 const TRIES_PER_NODE: usize = 12;
 const TRIES_MAX: usize = 512;
-/// How long a sampler waits before it opens further connections.
-const SAMPLE_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Link {
-    pub(crate) sender: SendRequest<Body>,
+    /// It ends with its socket.
+    pub(crate) channel: Channel,
+    pub(crate) state: Arc<ChannelState>,
     /// The address that was dialled.
     pub(crate) address: String,
     /// etcd reports none of these, and earlier releases at most the cluster.
@@ -50,7 +53,7 @@ pub(crate) struct Link {
 #[derive(Clone)]
 pub(crate) struct LinkDialer {
     dialer: Dialer,
-    ping_timeout: Duration,
+    usage: Usage,
     futures: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
 }
 
@@ -60,6 +63,10 @@ pub(crate) struct Sampler {
     address: String,
     dials: JoinSet<io::Result<Link>>,
     dial_count: usize,
+    dials_wanted: usize,
+    /// How long all dials may be silent before another starts. It doubles each time, so a slow node costs few connections.
+    patience: Duration,
+    silent_since: Instant,
     pub(crate) nodes: BTreeSet<String>,
     /// The first failure to open a link.
     pub(crate) failure: Option<io::Error>,
@@ -75,7 +82,7 @@ impl Link {
 }
 
 impl LinkDialer {
-    pub(crate) fn new(dialer: Dialer, ping_timeout: Duration) -> Self {
+    pub(crate) fn new(dialer: Dialer, usage: Usage) -> Self {
         let (futures, mut new_futures) = mpsc::unbounded_channel::<BoxFuture<'static, ()>>();
         tokio::spawn(async move {
             let mut running = FuturesUnordered::new();
@@ -88,17 +95,14 @@ impl LinkDialer {
                 }
             }
         });
-        Self { dialer, ping_timeout, futures }
+        Self { dialer, usage, futures }
     }
 
-    /// Connects, and asks the server anonymously who it is.
-    pub(crate) async fn open(self, address: String) -> io::Result<Link> {
-        let socket = TokioIo::new(self.dialer.dial(&address).await.map_err(|error| ConnectFailure::of(&error))?);
-        let mut builder = Builder::new(self.clone());
-        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(self.ping_timeout);
-        builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let (mut sender, connection) = self.diagnose(&address, builder.handshake(socket).await).await?;
-        self.execute(connection);
+    /// Connects, and asks the server anonymously who it is. `preview` gets the channel once that question is on its way.
+    pub(crate) async fn open(self, address: String, preview: Option<oneshot::Sender<Channel>>) -> io::Result<Link> {
+        let socket = self.dialer.dial(&address).await.map_err(|error| ConnectFailure::of(&error))?;
+        let state = Arc::<ChannelState>::default();
+        let mut channel = state.open_channel(Box::new(socket), &address, self.usage, self.clone())?;
 
         let empty_message = http_body_util::Full::new(Bytes::from_static(&[0; 5]));
         let request = hyper::Request::post(format!("{}/concur.v1.Directory/Locate", origin_of(&address)))
@@ -106,9 +110,12 @@ impl LinkDialer {
             .header("te", "trailers")
             .header(ClusterIdentity::METADATA_KEY, "AQ")
             .body(Body::new(empty_message));
-        let sent_at = std::time::Instant::now();
-        let response = sender.send_request(request.map_err(io::Error::other)?).await;
-        let response = self.diagnose(&address, response).await?;
+        let sent_at = Instant::now();
+        let pending = send(&mut channel, request.map_err(io::Error::other)?).await?;
+        if let Some(preview) = preview {
+            let _ = preview.send(channel.clone());
+        }
+        let response = self.diagnose(&address, pending.await).await?;
         if response.status().is_server_error() {
             return Err(io::Error::other(format!("the proxy responded with {}", response.status())));
         }
@@ -118,11 +125,11 @@ impl LinkDialer {
         let [node, advertised_address] = [NODE_HEADER, ADDRESS_HEADER].map(|name| header_text(response.headers(), name));
         let peer_round_trip_ms = header_text(response.headers(), PEER_ROUND_TRIP_HEADER).and_then(|text| text.parse().ok());
         let peer_round_trip = Duration::from_millis(peer_round_trip_ms.unwrap_or(0));
-        Ok(Link { sender, address, cluster, node, advertised_address, round_trip: sent_at.elapsed(), peer_round_trip })
+        Ok(Link { channel, state, address, cluster, node, advertised_address, round_trip: sent_at.elapsed(), peer_round_trip })
     }
 
     /// Replaces the error of a connection that the server has closed, if TLS is the cause.
-    async fn diagnose<T>(&self, address: &str, result: hyper::Result<T>) -> Result<T, ConnectFailure> {
+    async fn diagnose<T>(&self, address: &str, result: Result<T, tonic::transport::Error>) -> Result<T, ConnectFailure> {
         let symptom = match result {
             Ok(value) => return Ok(value),
             Err(error) => ConnectFailure::of(&error),
@@ -131,9 +138,18 @@ impl LinkDialer {
         Err(diagnosis.filter(|failure| failure.cause.is_tls()).unwrap_or(symptom))
     }
 
-    pub(crate) fn sample(&self, address: &str) -> Sampler {
-        let (dialer, address) = (self.clone(), address.to_owned());
-        Sampler { dialer, address, dials: JoinSet::new(), dial_count: 0, nodes: BTreeSet::new(), failure: None }
+    pub(crate) fn sample(&self, address: &str, patience: Duration) -> Sampler {
+        Sampler {
+            dialer: self.clone(),
+            address: address.to_owned(),
+            dials: JoinSet::new(),
+            dial_count: 0,
+            dials_wanted: 1,
+            patience,
+            silent_since: Instant::now(),
+            nodes: BTreeSet::new(),
+            failure: None,
+        }
     }
 }
 
@@ -148,14 +164,21 @@ impl Sampler {
     /// The next link. A hung node keeps this from returning `None`, so the caller needs a timeout.
     pub(crate) async fn next(&mut self) -> Option<Link> {
         loop {
-            // Each result starts two dials, so that many nodes cost few round trips.
-            let dial_count = if self.dial_count == 0 { 1 } else { tries_max(self.nodes.len()).min(self.dial_count + 2) };
-            while self.dial_count < dial_count {
-                self.dials.spawn(self.dialer.clone().open(self.address.clone()));
+            while self.dial_count < self.dials_wanted.min(tries_max(self.nodes.len())) {
+                self.dials.spawn(self.dialer.clone().open(self.address.clone(), None));
                 self.dial_count += 1;
             }
 
-            let Ok(result) = tokio::time::timeout(SAMPLE_DELAY, self.dials.join_next()).await else { continue };
+            let result = tokio::time::timeout(self.patience.saturating_sub(self.silent_since.elapsed()), self.dials.join_next()).await;
+            self.silent_since = Instant::now();
+            let Ok(result) = result else {
+                self.dials_wanted += 1;
+                self.patience = self.patience.saturating_mul(2);
+                continue;
+            };
+
+            // Each result starts two dials, so that many nodes cost few round trips.
+            self.dials_wanted += 2;
             match result?.ok()? {
                 Ok(link) => {
                     self.nodes.extend(link.node.clone());
@@ -172,6 +195,12 @@ impl Sampler {
             }
         }
     }
+}
+
+/// Queues a request behind the channel's earlier ones, and returns the future of its response.
+pub(crate) async fn send(channel: &mut Channel, request: hyper::Request<Body>) -> io::Result<ResponseFuture> {
+    std::future::poll_fn(|cx| channel.poll_ready(cx)).await.map_err(io::Error::other)?;
+    Ok(channel.call(request))
 }
 
 /// The number of tries after which a balancer that has shown this many nodes is taken to have no other.

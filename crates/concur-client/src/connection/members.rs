@@ -9,7 +9,7 @@ use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::headers::RequestHeaders;
 use crate::connection::pipeline::Call;
-use crate::connection::pool::{CONNECTION_WINDOW_BYTES, ConnectionKey, PING_INTERVAL, PING_TIMEOUT, STREAM_WINDOW_BYTES, SharedConnection};
+use crate::connection::pool::{OpenConnection, SharedConnection};
 use crate::connection::scope::Scope;
 use crate::connection::search::Search;
 use crate::{ClientError, Options};
@@ -20,7 +20,7 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
-use concur_tls::{EndpointInternals, InProcessEndpoint};
+use concur_tls::{ConnectCause, ConnectFailure, EndpointInternals, InProcessEndpoint};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -57,9 +57,8 @@ pub(crate) struct NodeChannel {
     confirmed_connection: AtomicU64,
     /// Since when the node has rejected every call as overloaded.
     busy_since: Mutex<Option<Instant>>,
-    pub(crate) anonymous_channel: Channel,
     connection: Arc<SharedConnection>,
-    endpoint: Endpoint,
+    connect_timeout: Duration,
     headers: RequestHeaders,
     response_bytes_max: usize,
     /// The member in this process, if the client has left it for this node.
@@ -79,11 +78,9 @@ impl NodeChannel {
         if concur_tls::host_port(&address).contains("://") {
             return Err(invalid_endpoint(&"expected host:port, http://host:port or https://host:port"));
         }
-        let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
-        let builder =
-            builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-        let endpoint = builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let connection = shared_connection(check, &endpoint, &address, 0);
+        Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
+
+        let connection = check.connection(&address, 0);
         let left_endpoint = options.local_endpoint().filter(|_| address != InProcessEndpoint::ADDRESS).cloned();
         Ok(Arc::new(Self {
             address,
@@ -91,13 +88,25 @@ impl NodeChannel {
             scope: scope.clone(),
             confirmed_connection: AtomicU64::new(UNCONFIRMED),
             busy_since: Mutex::default(),
-            anonymous_channel: connection.channel.clone(),
             connection,
-            endpoint,
+            connect_timeout: check.distance.attempt_time_max(options),
             headers: headers.clone(),
             response_bytes_max: options.answer_bytes_max,
             left_endpoint,
         }))
+    }
+
+    /// The channel without the client's credentials. The first call connects.
+    pub(crate) async fn anonymous_channel(&self) -> Result<Channel, Status> {
+        Ok(self.open(&self.connection).await?.checked.channel.clone())
+    }
+
+    async fn open<'c>(&self, connection: &'c Arc<SharedConnection>) -> Result<&'c OpenConnection, Status> {
+        if let Some(open) = connection.if_open() {
+            return Ok(open);
+        }
+        // Boxed, so that the future of every request stays small.
+        Box::pin(connection.open(self.connect_timeout, None)).await.map_err(connect_status)
     }
 
     /// Sends a command or a read. A retry is unary, so that a load balancer can choose another member for it.
@@ -110,9 +119,10 @@ impl NodeChannel {
         if is_retry {
             return unary().await;
         }
+        let pipeline = &self.open(&self.connection).await?.pipeline;
         let (mut metadata, _, call) = request().into_parts();
         self.headers.add_to(&mut metadata);
-        self.connection.pipeline.call(metadata, call, self.response_bytes_max, unary).await
+        pipeline.call(metadata, call, self.response_bytes_max, unary).await
     }
 
     async fn call_unary(self: Arc<Self>, request: Request<Call>) -> Result<pb::CallResult, Status> {
@@ -134,7 +144,7 @@ impl NodeChannel {
     pub(crate) async fn watch_client(&self, check: &Arc<ClusterCheck>) -> Result<(MemberClient, WatchPermit), Status> {
         let mut index = 0;
         let (connection, permit) = loop {
-            let connection = shared_connection(check, &self.endpoint, &self.address, index);
+            let connection = check.connection(&self.address, index);
             match connection.watch_permits.clone().try_acquire_owned() {
                 Ok(permit) => break (connection, permit),
                 Err(_) => index += 1,
@@ -145,8 +155,9 @@ impl NodeChannel {
         }
         self.check_residency()?;
         // A load balancer may have connected it to another node.
-        Box::pin(self.scope.probe(&connection.channel, &self.address)).await?;
-        let client = ConcurClient::new(InterceptedService::new(connection.channel.clone(), self.headers.clone()));
+        let channel = self.open(&connection).await?.checked.channel.clone();
+        Box::pin(self.scope.probe(&channel, &self.address)).await?;
+        let client = ConcurClient::new(InterceptedService::new(channel, self.headers.clone()));
         Ok((client.max_decoding_message_size(self.response_bytes_max), (connection, permit)))
     }
 
@@ -189,8 +200,12 @@ impl NodeChannel {
     }
 
     fn is_within_scope(&self) -> bool {
-        let is_confirmed = self.confirmed_connection.load(Ordering::Relaxed) == self.connection.connect_count.load(Ordering::Relaxed);
+        let is_confirmed = self.confirmed_connection.load(Ordering::Relaxed) == self.connect_count();
         is_confirmed && self.check_residency().is_ok()
+    }
+
+    fn connect_count(&self) -> u64 {
+        self.connection.connector.connect_count.load(Ordering::Relaxed)
     }
 
     /// Keeps a member's own client from carrying a namespace's data out of its regions. The rule may change between any two calls.
@@ -208,14 +223,15 @@ impl NodeChannel {
     /// Checks that the node may receive the client's keys and credentials.
     pub(crate) async fn confirm_scope(&self) -> Result<(), Status> {
         self.check_residency()?;
+        let probe = || async { self.scope.probe(&self.anonymous_channel().await?, &self.address).await };
         // Boxed, so that the future of every request stays small.
         if self.scope != Scope::Cluster
-            && let Err(mut status) = Box::pin(self.scope.probe(&self.anonymous_channel, &self.address)).await
+            && let Err(mut status) = Box::pin(probe()).await
         {
             status.metadata_mut().insert(NOT_APPLIED, MetadataValue::from_static("true"));
             return Err(status);
         }
-        self.confirmed_connection.store(self.connection.connect_count.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.confirmed_connection.store(self.connect_count(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -230,16 +246,16 @@ impl NodeChannel {
         if !self.is_within_scope() && headers.has_credentials() {
             self.confirm_scope().await?;
         }
-        Ok(InterceptedService::new(self.anonymous_channel.clone(), headers))
+        Ok(InterceptedService::new(self.anonymous_channel().await?, headers))
     }
 }
 
-fn shared_connection(check: &Arc<ClusterCheck>, endpoint: &Endpoint, address: &str, index: usize) -> Arc<SharedConnection> {
-    let key = ConnectionKey { address: address.into(), connect_timeout: endpoint.get_connect_timeout(), index };
-    check.connections.get_or_open(key, || {
-        let connect_count = Arc::<AtomicU64>::default();
-        (endpoint.connect_with_connector_lazy(check.shared_connector(address, connect_count.clone())), connect_count)
-    })
+/// The status of a call that was never sent, as a channel reports it when it fails to reconnect.
+fn connect_status(mut failure: ConnectFailure) -> Status {
+    if failure.cause == ConnectCause::Timeout {
+        failure = ConnectFailure::new(ConnectCause::Timeout, "the connection timed out");
+    }
+    Status::from_error(Box::new(tonic::ConnectError(Box::new(failure))))
 }
 
 /// The id of the namespace that sent a response.
@@ -293,7 +309,9 @@ impl MemberChannels {
     /// Switches to the next candidate, unless a concurrent request has already switched away from this one.
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
         node.confirmed_connection.store(UNCONFIRMED, Ordering::Relaxed);
-        node.connection.pipeline.retire_stream();
+        if let Some(open) = node.connection.if_open() {
+            open.pipeline.retire_stream();
+        }
         node.clear_overload();
         let mut rotation = self.lock();
         if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {
@@ -304,18 +322,24 @@ impl MemberChannels {
     /// A search among the candidates, from the current one; `None` if there is no other.
     pub(crate) fn search<'a>(&'a self, options: &'a Options) -> Option<Search<'a>> {
         let rotation = self.lock();
-        let mut channels: Vec<_> = rotation.candidates.iter().map(|node| (node.address.clone(), node.anonymous_channel.clone())).collect();
-        channels.rotate_left(rotation.current);
-        let has_choice = channels.len() > 1 || !self.check.balancers().is_empty();
-        has_choice.then(|| Search::among(channels, &self.scope, options, &self.check))
+        let mut addresses: Vec<_> = rotation.candidates.iter().map(|node| node.address.clone()).collect();
+        addresses.rotate_left(rotation.current);
+        let has_choice = addresses.len() > 1 || !self.check.balancers().is_empty();
+        has_choice.then(|| Search::among(addresses, &self.scope, options, &self.check))
     }
 
     /// Makes the node at an address the current one, and a candidate if it is none.
     pub(crate) fn switch_to(&self, address: &str, options: &Options) {
         let mut rotation = self.lock();
+        let open_node = || NodeChannel::new(address, &self.scope, &self.interceptor, &self.check, options);
         if let Some(index) = rotation.candidates.iter().position(|node| node.address == address) {
             rotation.current = index;
-        } else if let Ok(node) = NodeChannel::new(address, &self.scope, &self.interceptor, &self.check, options) {
+            if rotation.candidates[index].connection.is_retired()
+                && let Ok(node) = open_node()
+            {
+                rotation.candidates[index] = node;
+            }
+        } else if let Ok(node) = open_node() {
             rotation.current = rotation.candidates.len();
             rotation.candidates.push(node);
         }

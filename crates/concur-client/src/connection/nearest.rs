@@ -21,7 +21,7 @@ const REGION_METADATA_KEY: &str = "concur-probe-bin";
 /// A client that ends sooner than this measures nothing.
 const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// The round trip is the minimum of this many probes. The first may include connecting.
+/// The round trip is the minimum of this many probes.
 const PROBE_COUNT: usize = 4;
 /// A member within this round trip is *local*. It is also the least gain for which the client changes members, beside a fifth.
 const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -116,8 +116,9 @@ async fn run_round(
 /// Measures the round trip to a member that serves the namespace. Also returns the members that it knows.
 async fn measure(node: Arc<NodeChannel>, namespace: String, timeout: Duration) -> Option<(Measurement, Vec<pb::MemberLocation>)> {
     let (mut round_trip, mut last_response) = (Duration::MAX, None);
+    let channel = node.anonymous_channel().await.ok()?;
     for _ in 0..PROBE_COUNT {
-        let (mut client, request) = (DirectoryClient::new(node.anonymous_channel.clone()), probe_request(&namespace));
+        let (mut client, request) = (DirectoryClient::new(channel.clone()), probe_request(&namespace));
         let sent_at = Instant::now();
         last_response = Some(with_timeout(timeout, client.locate(request)).await.ok()?);
         round_trip = round_trip.min(sent_at.elapsed());

@@ -5,8 +5,8 @@
 //! which accepts another socket but no middleware.
 
 use crate::connection::address::origin_of;
-use crate::connection::link::{Link, LinkDialer, NODE_HEADER, header_text, tries_max};
-use crate::connection::pool::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::connection::channel::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::connection::link::{Link, LinkDialer, NODE_HEADER, header_text, send, tries_max};
 use bytes::Bytes;
 use concur_base::helpers::root_cause;
 use concur_proto::metadata::NOT_APPLIED;
@@ -19,6 +19,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::error::Error;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
+use tokio::task::unconstrained;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -114,16 +116,16 @@ impl Relay {
 
         let mut other_nodes = BTreeSet::new();
         while let Some(body) = ReplayBody::start(&recording, 2 * tries_max(other_nodes.len())) {
-            let pending = self.open_link().await?.sender.try_send_request(Request::from_parts(head.clone(), Body::new(body)));
+            let request = Request::from_parts(head.clone(), Body::new(body));
+            let pending = unconstrained(send(&mut self.open_link().await?.channel, request)).await?;
             let response = match pending.await {
                 Ok(response) => response,
-                // The link had closed, and the request was never sent.
-                Err(error) if error.message().is_some() => continue,
-                Err(error) => return Ok(transport_failure(root_cause(&error.into_error()))),
+                Err(error) if was_never_sent(&error) => continue,
+                Err(error) => return Ok(transport_failure(root_cause(&error))),
             };
             let Some(other_node) = header_text(response.headers(), OTHER_NODE_HEADER) else {
                 lock(&recording).chunks = None;
-                return Ok(response.map(Body::new));
+                return Ok(response);
             };
             if let Some(warn) = lock(&self.hooks.spread_warning.0).take() {
                 warn();
@@ -135,15 +137,21 @@ impl Relay {
 
     async fn open_link(&self) -> io::Result<tokio::sync::MutexGuard<'_, Link>> {
         // Yielding here would let a later request overtake this one.
-        let mut link = tokio::task::unconstrained(self.link.lock()).await;
+        let mut link = unconstrained(self.link.lock()).await;
         if let Some(cause) = self.loss.borrow().clone() {
             return Err(io::Error::other(cause));
         }
-        if link.sender.is_closed() {
+        if link.state.silence().is_none() {
             *link = (self.hooks.reopen)().await?;
         }
         Ok(link)
     }
+}
+
+/// Whether a request has failed because its link had already closed.
+fn was_never_sent(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+    causes.any(|cause| cause.is::<tonic::ConnectError>() || cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled))
 }
 
 /// Like a proxy's error, this lacks gRPC's content type, so it cannot pass for a node's response.

@@ -4,26 +4,33 @@
 //! A paused node still accepts connections, so once a probe is late, it probes all others together. It tries each candidate once, so a
 //! cluster that is down fails an operation at once. Probes carry no credentials.
 //!
-//! The nodes behind a load balancer become candidates once a probe is late, or only failed candidates are left.
+//! The nodes behind a load balancer become candidates once a probe is late, or only failed candidates are left. Silence does not show that
+//! an endpoint is a load balancer, so it costs only one more connection, and further ones at doubling intervals, until a node responds.
 
 use crate::Options;
 use crate::connection::cluster_check::ClusterCheck;
+use crate::connection::pool::SharedConnection;
 use crate::connection::scope::{Probe, Scope, locate, probe_default_quorum};
 use crate::retry::failures::{failure_of, timeout_failure};
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::v1::MemberLocation;
 use concur_tls::ConnectFailure;
+use futures_util::future::maybe_done;
 use futures_util::stream::{BoxStream, StreamExt};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// How long a probe may take before the other candidates are probed too.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// How long a probe may take, at an unknown distance, before a second connection tests whether a load balancer has chosen a hung node.
+const DISCOVERY_DELAY_MAX: Duration = Duration::from_millis(1500);
 /// How long silent candidates may delay a result that is already known, unless they have failed before.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Stands for the discovery among the pending candidates.
@@ -34,8 +41,8 @@ pub(crate) struct Search<'a> {
     options: &'a Options,
     check: &'a Arc<ClusterCheck>,
     queue: VecDeque<String>,
-    /// The candidates to which the caller has a channel already.
-    open_channels: BTreeMap<String, Channel>,
+    /// The node that the caller has [put back](Self::put_back).
+    returned: Option<Node>,
     probed: BTreeSet<String>,
     /// The candidates whose probe is in flight.
     pending: BTreeSet<String>,
@@ -62,10 +69,12 @@ pub(crate) struct Node {
     pub(crate) is_preferred: bool,
     /// See [`Probe::is_disputed`].
     pub(crate) is_disputed: bool,
+    /// Keeps the connection in the pool until a client has taken it.
+    _connection: Arc<SharedConnection>,
 }
 
 enum Finding {
-    Inside(Channel, Probe),
+    Inside(Arc<SharedConnection>, Channel, Probe),
     Outside(Status, Vec<MemberLocation>),
     /// The next node behind a load balancer, if there is one, and the rest.
     Discovered(Option<String>, BoxStream<'static, String>),
@@ -80,14 +89,14 @@ impl<'a> Search<'a> {
         search
     }
 
-    /// A search that begins with these addresses, and uses their channels.
-    pub(crate) fn among(channels: Vec<(String, Channel)>, scope: &'a Scope, options: &'a Options, check: &'a Arc<ClusterCheck>) -> Self {
+    /// A search that begins with these addresses.
+    pub(crate) fn among(addresses: Vec<String>, scope: &'a Scope, options: &'a Options, check: &'a Arc<ClusterCheck>) -> Self {
         Self {
             scope,
             options,
             check,
-            queue: channels.iter().map(|(address, _)| address.clone()).collect(),
-            open_channels: channels.into_iter().collect(),
+            queue: addresses.into(),
+            returned: None,
             probed: BTreeSet::new(),
             pending: BTreeSet::new(),
             probes: JoinSet::new(),
@@ -124,8 +133,17 @@ impl<'a> Search<'a> {
         self.deferred.pop_front()
     }
 
+    /// Makes a node the next one again, without another probe.
+    #[cfg(feature = "admin")]
+    pub(crate) fn put_back(&mut self, node: Node) {
+        self.returned = Some(node);
+    }
+
     /// The next node, whatever its role and its state are.
     pub(crate) async fn next_responding(&mut self) -> Option<Node> {
+        if let Some(node) = self.returned.take() {
+            return Some(node);
+        }
         loop {
             let (endpoint, finding) = self.next_finding().await?;
             self.pending.remove(&endpoint);
@@ -135,11 +153,11 @@ impl<'a> Search<'a> {
                     self.queue.push_back(address);
                     self.continue_discovery(rest);
                 }
-                Ok(Finding::Inside(channel, probe)) => {
+                Ok(Finding::Inside(connection, channel, probe)) => {
                     self.add_voters(&probe.members);
                     self.has_seen_outage |= probe.has_quorum == Some(false);
                     let is_preferred = self.is_preferred(&endpoint, &probe);
-                    return Some(Node { endpoint, channel, is_preferred, is_disputed: probe.is_disputed });
+                    return Some(Node { endpoint, channel, is_preferred, is_disputed: probe.is_disputed, _connection: connection });
                 }
                 Ok(Finding::Outside(status, members)) => {
                     self.add_voters(&members);
@@ -174,6 +192,9 @@ impl<'a> Search<'a> {
             return result?.ok();
         }
         while self.start_probe() {}
+        if let Ok(result) = timeout(self.discovery_delay().saturating_sub(HEDGE_DELAY), self.probes.join_next()).await {
+            return result?.ok();
+        }
         self.start_discovery();
 
         let has_result = !self.deferred.is_empty() || self.is_unknown_namespace();
@@ -188,6 +209,17 @@ impl<'a> Search<'a> {
             return None;
         };
         result?.ok()
+    }
+
+    /// How long all probes may be silent before the discovery starts.
+    fn discovery_delay(&self) -> Duration {
+        if self.has_started_discovery || self.check.balancers().is_empty() {
+            Duration::ZERO
+        } else if self.check.has_connected() {
+            self.check.distance.stretch(HEDGE_DELAY).min(DISCOVERY_DELAY_MAX)
+        } else {
+            DISCOVERY_DELAY_MAX
+        }
     }
 
     /// Lists the nodes behind the load balancers among the endpoints, once.
@@ -235,55 +267,92 @@ impl<'a> Search<'a> {
         self.probed.insert(endpoint.clone());
         self.pending.insert(endpoint.clone());
 
-        let (scope, check, options) = (self.scope.clone(), self.check.clone(), self.options.clone());
-        let open_channel = self.open_channels.remove(&endpoint);
-        let has_other_endpoints = self.options.endpoints.len() > 1;
+        let prober = Prober { endpoint, scope: self.scope.clone(), check: self.check.clone(), options: self.options.clone() };
         self.probes.spawn(async move {
-            concur_tls::await_first_lookup(&endpoint).await;
-            let started_at = tokio::time::Instant::now();
-            let probe = async {
-                let was_open = open_channel.is_some();
-                let channel = match open_channel {
-                    Some(channel) => channel,
-                    None => check.connect(&endpoint, check.distance.timeout(&options)).await?,
-                };
-                let has_choice = has_other_endpoints || !check.balancers().is_empty();
-
-                // The connection has shown the distance.
-                let time_left = check.distance.timeout(&options).saturating_sub(started_at.elapsed());
-                let examination = async {
-                    match examine(&scope, channel.clone(), &endpoint, has_choice).await {
-                        // Only the connection may have failed, as after a NAT has forgotten it. The channel now opens another.
-                        Err(_) if was_open => examine(&scope, channel, &endpoint, has_choice).await,
-                        finding => finding,
-                    }
-                };
-                timeout(time_left, examination).await.map_err(|_| timeout_failure())?
-            };
-            let finding = probe.await;
-            (endpoint, finding)
+            let finding = prober.run().await;
+            (prober.endpoint, finding)
         });
         true
     }
 }
 
-/// Probes one node. The primary namespace's quorum costs another round trip, so it is checked only if there is a choice of endpoints.
-async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bool) -> Result<Finding, ConnectFailure> {
-    let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_default_quorum(&channel).await } else { None } };
-    let (probe, primary_quorum) = tokio::join!(scope.probe(&channel, endpoint), primary_quorum);
+/// Probes one candidate.
+struct Prober {
+    endpoint: String,
+    scope: Scope,
+    check: Arc<ClusterCheck>,
+    options: Options,
+}
 
-    let namespace = scope.namespace().unwrap_or(PRIMARY_ALIAS);
-    match probe {
-        Ok(mut probe) => {
-            if probe.has_quorum == Some(false) || probe.is_diverged {
-                probe.members = locate(&channel, namespace).await.unwrap_or_default();
+impl Prober {
+    async fn run(&self) -> Result<Finding, ConnectFailure> {
+        concur_tls::await_first_lookup(&self.endpoint).await;
+        let started_at = Instant::now();
+        let mut may_repeat = true;
+        loop {
+            let connection = self.check.connection(&self.endpoint, 0);
+            let was_open = connection.if_open().is_some();
+            let finding = self.probe(&connection, started_at).await;
+            if finding.is_ok() {
+                return finding;
             }
-            probe.has_quorum = probe.has_quorum.or(primary_quorum);
-            Ok(Finding::Inside(channel, probe))
+
+            // Only the connection may have failed, as after a NAT has forgotten it. The second probe opens another.
+            connection.retire();
+            let can_repeat = was_open && std::mem::take(&mut may_repeat) && !self.time_left(started_at).is_zero();
+            if !can_repeat {
+                return finding;
+            }
         }
-        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
-            Ok(Finding::Outside(status, locate(&channel, namespace).await.unwrap_or_default()))
+    }
+
+    /// The limit grows once a connection has shown the distance.
+    fn time_left(&self, started_at: Instant) -> Duration {
+        self.check.distance.timeout(&self.options).saturating_sub(started_at.elapsed())
+    }
+
+    /// On a new connection, the probe travels together with the question for the node's identity.
+    async fn probe(&self, connection: &Arc<SharedConnection>, started_at: Instant) -> Result<Finding, ConnectFailure> {
+        let (preview, previewed_channel) = oneshot::channel();
+        let mut early_probe = pin!(maybe_done(async { Some(self.examine(connection, previewed_channel.await.ok()?).await) }));
+        let mut opening = pin!(connection.open(self.time_left(started_at), Some(preview)));
+        let open = tokio::select! {
+            open = &mut opening => open?,
+            () = &mut early_probe => opening.await?,
+        };
+
+        let examination = async {
+            if open.checked.is_direct {
+                early_probe.as_mut().await;
+                if let Some(finding) = early_probe.as_mut().take_output().flatten() {
+                    return finding;
+                }
+            }
+            self.examine(connection, open.checked.channel.clone()).await
+        };
+        timeout(self.time_left(started_at), examination).await.map_err(|_| timeout_failure())?
+    }
+
+    /// The primary namespace's quorum costs another request, so it is checked only if there is a choice of endpoints.
+    async fn examine(&self, connection: &Arc<SharedConnection>, channel: Channel) -> Result<Finding, ConnectFailure> {
+        let Self { endpoint, scope, check, options } = self;
+        let has_choice = options.endpoints.len() > 1 || (check.has_connected() && !check.balancers().is_empty());
+        let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_default_quorum(&channel).await } else { None } };
+        let (probe, primary_quorum) = tokio::join!(scope.probe(&channel, endpoint), primary_quorum);
+
+        let namespace = scope.namespace().unwrap_or(PRIMARY_ALIAS);
+        match probe {
+            Ok(mut probe) => {
+                if probe.has_quorum == Some(false) || probe.is_diverged {
+                    probe.members = locate(&channel, namespace).await.unwrap_or_default();
+                }
+                probe.has_quorum = probe.has_quorum.or(primary_quorum);
+                Ok(Finding::Inside(connection.clone(), channel, probe))
+            }
+            Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
+                Ok(Finding::Outside(status, locate(&channel, namespace).await.unwrap_or_default()))
+            }
+            Err(status) => Err(failure_of(&status)),
         }
-        Err(status) => Err(failure_of(&status)),
     }
 }

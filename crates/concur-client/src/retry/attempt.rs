@@ -1,10 +1,10 @@
 //! `MemberFailover` chooses the member for each attempt of a native client's request, and backs off within the client's retry budget.
 
 use crate::client::ClientInner;
+use crate::connection::channel::PING_TIMEOUT;
 use crate::connection::members::NodeChannel;
 use crate::connection::nearest::{NearestMember, Route};
 use crate::connection::pipeline::Call;
-use crate::connection::pool::PING_TIMEOUT;
 use crate::connection::scope::{Scope, locate};
 use crate::connection::search::Node;
 use crate::error::texts::{Cause, DecodeCause};
@@ -342,7 +342,8 @@ impl<'c> MemberFailover<'c> {
         if !may_be_elsewhere {
             return None;
         }
-        Some(with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await)
+        let lookup = async { locate(&node.anonymous_channel().await?, &self.client.options.namespace).await };
+        Some(with_timeout(self.remaining_attempt_time(), lookup).await)
     }
 
     /// Whether every candidate would repeat a rejection by a node that names no members.

@@ -32,7 +32,7 @@ impl TokenTracker {
         }
 
         let request = LocateRequest { namespace: namespace.into() };
-        let response = match AdminClient::new(node.anonymous_channel.clone()).locate(request).await {
+        let response = match AdminClient::new(node.anonymous_channel().await?).locate(request).await {
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return Ok(Succession::Unrelated),
             result => result?,
         };

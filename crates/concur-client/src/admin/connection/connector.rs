@@ -95,6 +95,14 @@ impl Connector {
         Self { auth: None, scope, purpose, ..self.clone() }
     }
 
+    /// This connector for a namespace's snapshots and cuts. It begins with a copy of its token, which serves all namespaces if it is an
+    /// operator's. Make the calls through [`Connection::with_login`].
+    pub(in crate::admin) fn for_backup(&self, scope: Scope) -> Self {
+        let token = self.auth.as_ref().and_then(|auth| auth.token());
+        let auth = token.and_then(|token| AuthState::new(token.to_str().ok()?).ok());
+        Self { auth: auth.map(Arc::new), ..self.within(scope, Purpose::Root) }
+    }
+
     pub(in crate::admin) fn anonymous(&self) -> Self {
         Self { auth: Some(Arc::default()), ..self.clone() }
     }
@@ -146,24 +154,48 @@ impl Connector {
     /// Like [`logged_in`](Self::logged_in), for a client that retries by itself: an outage is an error only if it prevents the login. The
     /// first member of a namespace that responds stays first without a quorum too, because it can serve weak reads.
     pub(crate) async fn for_client(&self) -> Result<Self> {
-        let searcher = if self.needs_login() { self.clone() } else { self.clone().with_status_timeout() };
+        let own = self.with_client_connections();
+        let searcher = if own.needs_login() { own.clone() } else { own.clone().with_status_timeout() };
         let mut search = searcher.search();
-        let node = if self.scope == Scope::Cluster { search.next().await } else { search.next_responding().await };
+        let node = if own.scope == Scope::Cluster { search.next().await } else { search.next_responding().await };
         let Some(node) = node else {
             let is_misconfigured = !search.failures.is_empty() && search.failures.values().all(|failure| failure.cause.is_tls());
-            return if self.needs_login() || is_misconfigured { Err(self.search_error(&search)) } else { Ok(self.clone()) };
+            return if own.needs_login() || is_misconfigured { Err(own.search_error(&search)) } else { Ok(own) };
         };
-        let located = self.starting_at(&node.endpoint, &search.voters);
-        match self.scope {
-            _ if !self.needs_login() => Ok(located),
-            Scope::Cluster => located.logged_in().await,
-            _ => Ok(Self { auth: Some(located.connect().await?.auth), ..located }),
+        let located = own.starting_at(&node.endpoint, &search.voters);
+        if !own.needs_login() {
+            return Ok(located);
+        }
+
+        search.put_back(node);
+        let connection = located.connect_through(&mut search).await?;
+        Ok(if own.scope == Scope::Cluster { located.following(&connection) } else { Self { auth: Some(connection.auth), ..located } })
+    }
+
+    /// This connector with the connections that a client of its scope uses.
+    fn with_client_connections(&self) -> Self {
+        let check = if self.scope == Scope::Cluster { self.check.clone() } else { self.check.for_data() };
+        Self { check, ..self.clone() }
+    }
+
+    /// This connector with new connections, for an operation that tests whether the nodes accept one.
+    pub(in crate::admin) fn with_own_connections(&self) -> Self {
+        Self { check: self.check.with_own_connections(), ..self.clone() }
+    }
+
+    /// Starts to connect to nodes that an operation is about to call.
+    pub(in crate::admin) fn connect_ahead(&self, addresses: impl IntoIterator<Item = String>) {
+        let time_max = self.timeout().min(self.status_timeout());
+        for address in addresses {
+            self.check.connection(&address, 0).start_opening(time_max, None);
         }
     }
 
     /// This connector, confined to the cluster of the first endpoint that responds, and that cluster's identity.
     pub(crate) async fn pinned(&self) -> Result<(Self, Option<ClusterIdentity>)> {
-        let mut search = self.search();
+        // Only a new connection shows the present identity.
+        let searcher = self.with_own_connections();
+        let mut search = searcher.search();
         let node = search.next_responding().await.ok_or_else(|| self.search_error(&search))?;
         let check = self.check.pinned();
         let identity = check.identity();
@@ -175,12 +207,17 @@ impl Connector {
         let mut options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
         let listed_addresses = lock(&self.listed_addresses).clone();
         options.endpoints.extend(listed_addresses.into_iter().filter(|address| !self.options.endpoints.contains(address)));
-        Ok(Client::open_in(self.scope.clone(), self.check.clone(), options, self.auth_state()?)?)
+        Ok(Client::open_in(self.scope.clone(), self.with_client_connections().check, options, self.auth_state()?)?)
     }
 
     /// Connects to a node of the scope, and logs in.
     pub(crate) async fn connect(&self) -> Result<Connection> {
-        match self.connect_to_next(&mut self.search()).await {
+        self.connect_through(&mut self.search()).await
+    }
+
+    /// Like [`connect`](Self::connect), with a search that has begun.
+    pub(in crate::admin) async fn connect_through(&self, search: &mut Search<'_>) -> Result<Connection> {
+        match self.connect_to_next(search).await {
             Err(failure) if self.purpose == Purpose::Consensus && self.needs_login() && !failure.is(ErrorKind::Unreachable) => {
                 let operator = self.within(self.scope.clone(), Purpose::Operator);
                 operator.connect_to_next(&mut operator.search()).await.ok().filter(Connection::has_token).ok_or(failure)
@@ -274,6 +311,23 @@ impl Connector {
 }
 
 impl Connection {
+    /// Whether a login at this server may cure a failure: the token has ended, or it does not count in this namespace.
+    pub(in crate::admin) fn may_cure_by_login(&self, failure: &Error) -> bool {
+        let cause = failure.error_cause();
+        self.connector.options.login.is_some() && (cause.needs_login() || cause == Cause::PermissionDenied)
+    }
+
+    /// Makes a call, and repeats it once after a login if its token is refused.
+    pub(in crate::admin) async fn with_login<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
+        match call().await {
+            Err(failure) if self.may_cure_by_login(&failure) => {
+                self.log_in().await?;
+                call().await
+            }
+            result => result,
+        }
+    }
+
     /// Gets a new token from this server, if the client has a login. Returns false if the server cannot verify the user.
     pub(in crate::admin) async fn log_in(&self) -> Result<bool> {
         let Connector { options, scope, purpose, .. } = &*self.connector;

@@ -32,7 +32,11 @@ pub(crate) struct DirectorySession {
 
 impl DirectorySession {
     pub(crate) async fn open(connector: &Connector) -> Result<Self> {
-        let mut connector = connector.for_client().await?;
+        Self::of(connector.for_client().await?)
+    }
+
+    /// The session of a connector that [follows](Connector::following) a connection, and so needs no search and no login.
+    pub(in crate::admin) fn of(mut connector: Connector) -> Result<Self> {
         let options = &mut connector.options;
         (options.attempt_time_max, options.prefer_nearest) = (options.attempt_time_max.max(options.timeout / 4), false);
         Ok(Self { directory: Directory { client: connector.open_client()? }, connector })

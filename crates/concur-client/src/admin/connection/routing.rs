@@ -73,7 +73,7 @@ impl Admin {
         if options.login.is_some() {
             options.token.clear();
         }
-        Ok(Keyspace { router: Router::new(name, self.connector.check.clone(), options)? })
+        Ok(Keyspace { router: Router::new(name, self.connector.check.for_data(), options)? })
     }
 
     /// Like [`KeepAlive::open_etcd`], with the server, the namespace and the token of `connection`.

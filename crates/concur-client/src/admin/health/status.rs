@@ -30,6 +30,7 @@ use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use concur_tls::ConnectCause;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Code;
 
@@ -91,16 +92,16 @@ impl Admin {
     ///
     /// Fails if no endpoint responds, or the login fails. An unreachable node is part of the result.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let connection = self.connector.connect().await?;
+        let connection = Box::pin(connect_for_status(&self.connector)).await?;
         let connector = self.connector.following(&connection);
         // The assessment waits briefly for elections, so the nodes are asked after it.
-        let (health, mut directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
+        let (health, mut directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector, &connection));
         // A report that names the directory shows that there is one, and that the user may list it.
         let is_directory = |namespace: &NamespaceStatus| namespace.name == concur_directory::DIRECTORY_NAME;
         let has_directory = health.as_ref().is_some_and(|health| health.namespaces.iter().any(is_directory));
         if has_directory && directory.is_none() {
             // A new cluster may have founded its directory during that wait.
-            directory = Box::pin(fetch_directory(&connector)).await;
+            directory = Box::pin(fetch_directory(&connector, &connection)).await;
         }
 
         let tasks = if let Some(Ok(cluster)) = &directory {
@@ -594,11 +595,36 @@ async fn fetch_health(connection: &Connection) -> Option<admin_pb::StatusRespons
     Some(connection.attempt(client!(AdminClient, connection).status(admin_pb::StatusRequest {})).await.ok()?.into_inner())
 }
 
+/// Connects and logs in. The first node that responds decides the cluster, and the connections to the others open during the login.
+async fn connect_for_status(connector: &Connector) -> Result<Connection> {
+    let mut search = connector.search();
+    let node = search.next().await.ok_or_else(|| connector.search_error(&search))?;
+    let channel = node.channel.clone();
+    search.put_back(node);
+    connector.connect_ahead(connector.endpoints());
+
+    // Nothing waits for this: the listing names the same nodes a little later.
+    let own = connector.clone();
+    tokio::spawn(tokio::time::timeout(connector.status_timeout(), async move {
+        let members = locate(&channel, concur_directory::PRIMARY_ALIAS).await.unwrap_or_default();
+        let callable = members.iter().filter(|member| own.options.may_dial(&member.client_url));
+        own.connect_ahead(callable.map(|member| own.check.address_of(&member.name, &member.client_url)));
+    }));
+    connector.connect_through(&mut search).await
+}
+
 /// Lists the directory, if the cluster has one.
-async fn fetch_directory(connector: &Connector) -> Option<Result<ClusterView>> {
-    let node = connector.connect().await.ok()?;
-    node.attempt(locate(&node.anonymous_channel, concur_directory::PRIMARY_ALIAS)).await.ok()?;
-    Some(async { DirectorySession::open(connector).await?.list().await }.await)
+async fn fetch_directory(connector: &Connector, node: &Connection) -> Option<Result<ClusterView>> {
+    let mut location = pin!(node.attempt(locate(&node.anonymous_channel, concur_directory::PRIMARY_ALIAS)));
+    let mut listing = pin!(async { DirectorySession::of(connector.clone())?.list().await });
+    // Without a directory, the listing does not count, and its retries must not delay the status.
+    tokio::select! {
+        location = &mut location => {
+            location.ok()?;
+            Some(listing.await)
+        }
+        view = &mut listing => location.await.ok().map(|_| view),
+    }
 }
 
 /// The etcd API's status of a group that this API does not serve.
@@ -626,7 +652,8 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
         let connection = connector.connect_to(&address).await;
         connect_cause = connection.as_ref().err().and_then(Error::connect_cause);
         let connection = connection.map_err(Error::into_failure)?;
-        let native = match connection.native_status().await {
+        let (native, etcd_status) = tokio::join!(connection.native_status(), fetch_etcd_status(&connection));
+        let native = match native {
             Ok(reply) if reply.name != node.name => return Err(format!("{} responds at its address", reply.name).into()),
             Ok(reply) => reply,
             // In an earlier release, a node outside the primary namespace cannot verify the token.
@@ -638,7 +665,7 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
         let Some(group) = native.groups.iter().find(|group| Some(&group.namespace) == primary_namespace.as_ref()) else {
             return Ok((pb::StatusResponse::default(), Some(native)));
         };
-        Ok((fetch_etcd_status(&connection).await.unwrap_or_else(|_| derive_etcd_status(&native, group)), Some(native)))
+        Ok((etcd_status.unwrap_or_else(|_| derive_etcd_status(&native, group)), Some(native)))
     };
     let (etcd_status, native) = match fetch.await {
         Ok((etcd_status, native)) => (Ok(etcd_status), native),

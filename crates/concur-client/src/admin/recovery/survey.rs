@@ -103,7 +103,7 @@ impl Admin {
     }
 
     async fn ask_nodes(&self) -> Result<Observation> {
-        let connector = &self.connector;
+        let connector = &self.connector.with_own_connections();
         let visit = |address: String| async move {
             let reply = match connector.open_channel(&address).await {
                 Ok(channel) => Ok(ask_node(connector, &address, channel).await),
