@@ -6,22 +6,24 @@ mod clock;
 pub(super) mod coverage;
 pub(super) mod cut;
 pub(super) mod job;
+mod overlap;
 pub(super) mod removal;
 pub(super) mod snapshot;
 
 use super::connection::connector::Connector;
 use super::connection::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
-use super::handle::Admin;
+use super::handle::{Admin, PARALLEL_CALLS_MAX};
 use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces, unknown_keyspace};
 use crate::admin::backup::clock::{ClockSkew, local_time_ms};
 use crate::admin::backup::coverage::{directory_position, restarting_namespaces, unlisted_namespaces};
 use crate::admin::backup::cut::{CutId, PinnedCut};
 use crate::admin::backup::job::{BackupDestination, BackupProblem, BackupVerdict, find_snapshot_problems};
+use crate::admin::backup::overlap::{save_together, small_namespaces};
 use crate::admin::backup::snapshot::confirmation::Confirmation;
 use crate::admin::backup::snapshot::destination::{Destination, SaveError};
 use crate::admin::backup::snapshot::files::{io_failure, write_durably};
-use crate::admin::backup::snapshot::source::save_from_any_member;
+use crate::admin::backup::snapshot::source::{SentSnapshot, save_from_any_member};
 use crate::admin::backup::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{ClusterView, NamespaceView, NodeView, RegionRule};
 use crate::error::endpoint_name;
@@ -31,6 +33,7 @@ use concur_backup::{BackupSeries, BackupUpload, Manifest, ManifestEntry, PrunedB
 use concur_base::helpers::CollectMap;
 use concur_directory::{AuditChain, ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{ListOperatorsRequest, StatusResponse};
+use futures_util::stream::{self, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::ops::ControlFlow;
@@ -79,7 +82,7 @@ pub struct IncompleteBackup {
 concur_base::debug_as_display!(IncompleteBackup);
 
 impl Admin {
-    /// Saves every namespace into an empty or absent directory, one after another. To restore them, begin with [`SavedBackup::open`].
+    /// Saves every namespace into an empty or absent directory. To restore them, begin with [`SavedBackup::open`].
     /// [`run_backup`](Self::run_backup) also shares cuts, and prunes a series.
     ///
     /// # Errors
@@ -141,9 +144,8 @@ impl Admin {
             }
         };
 
-        for confirmation in std::mem::take(&mut backup.confirmations) {
-            confirmation.send().await;
-        }
+        let confirmations = std::mem::take(&mut backup.confirmations);
+        stream::iter(confirmations).for_each_concurrent(PARALLEL_CALLS_MAX, Confirmation::send).await;
         if let Some(skew) = backup.clock_skew {
             self.connector.warn(&format!("the backup has the nodes' date, because {skew}"));
         }
@@ -158,7 +160,8 @@ impl Admin {
     /// Fails if a namespace has no quorum or an overdue transaction, if `ttl` exceeds an hour, or if `scope` is `None` and there are several.
     pub async fn cut_backup(&self, scope: Option<&str>, ttl: Duration) -> Result<(CutId, Vec<String>)> {
         let ((connector, _), mut sources) = (self.connector.pinned().await?, BTreeMap::new());
-        add_sources(&mut sources, &list(&connector).await?.0, &connector);
+        let (view, session) = list(&connector).await?;
+        add_sources(&mut sources, &view, &session, &connector);
         let mut scopes = group_by_scope(sources.values());
         scopes.retain(|name, _| scope.is_none_or(|scope| scope == *name));
         if scopes.len() > 1 {
@@ -205,7 +208,8 @@ impl Admin {
             return last.cuts.iter().map(|id| id.parse()).collect();
         }
 
-        add_sources(&mut sources, &list(&connector).await?.0, &connector);
+        let (view, session) = list(&connector).await?;
+        add_sources(&mut sources, &view, &session, &connector);
         let mut own_cuts = Vec::new();
         for (scope, stores) in group_by_scope(sources.values()) {
             let cut = PinnedCut::make(scope, stores, ttl).await;
@@ -310,6 +314,8 @@ struct Listing {
     sources: BTreeMap<String, Source>,
     /// The namespaces that exist, but have no source.
     missing: BTreeSet<String>,
+    /// The namespaces that can be [saved together](overlap).
+    small: BTreeSet<String>,
     unreachable_nodes: Vec<String>,
     clock_skew: Option<ClockSkew>,
 }
@@ -476,7 +482,7 @@ impl BackupWriter<'_> {
             listing = self.list_namespaces().await?;
             listing.missing = &awaited & &self.find_missing(&listing, &self.fetch_reports(&listing).await.0);
         }
-        Ok(Listing { clock_skew, ..listing })
+        Ok(Listing { clock_skew, small: small_namespaces(&reports), ..listing })
     }
 
     async fn fetch_reports(&self, listing: &Listing) -> (StatusResponse, MetadataMap) {
@@ -499,7 +505,7 @@ impl BackupWriter<'_> {
         let mut unreachable_nodes = Vec::new();
         let (mut cluster, mut session) = list(self.connector).await?;
         let mut sources = BTreeMap::new();
-        add_sources(&mut sources, &cluster, self.connector);
+        add_sources(&mut sources, &cluster, &session, self.connector);
         // Without a directory, each node knows only its own namespaces. A node that is cut off may have an old directory, or none.
         let node_addresses = cluster.nodes.iter().map(|node| concur_tls::address(&node.client));
         let mut endpoints = Vec::new();
@@ -528,12 +534,12 @@ impl BackupWriter<'_> {
                     if view.has_directory && (!view.is_stale || !cluster.has_directory || position > best_position) =>
                 {
                     (cluster, session, sources, best_position) = (view, node_session, BTreeMap::new(), position);
-                    add_sources(&mut sources, &cluster, &node_first);
+                    add_sources(&mut sources, &cluster, &session, &node_first);
                 }
                 // A copy whose position is unknown may be the newest.
                 Ok((view, _, None)) if view.has_directory => missing.extend(view.serving_namespaces().map(|it| it.name.clone())),
                 _ if cluster.has_directory => {}
-                Ok((view, ..)) => add_sources(&mut sources, &view, &node_first),
+                Ok((view, node_session, _)) => add_sources(&mut sources, &view, &node_session, &node_first),
                 Err(failure) => {
                     let url = concur_tls::url(&endpoint);
                     self.connector.warn(&format!("the backup lacks any namespace that only {url} knows: {failure}"));
@@ -549,12 +555,12 @@ impl BackupWriter<'_> {
         } else {
             missing.clear();
         }
-        Ok(Listing { cluster, session, sources, missing, unreachable_nodes, clock_skew: None })
+        Ok(Listing { cluster, session, sources, missing, small: BTreeSet::new(), unreachable_nodes, clock_skew: None })
     }
 
     /// Writes the snapshots, the audit log that records them, and then the manifest.
     async fn save_all(&self, listing: &Listing, cuts: &BTreeMap<String, CutId>) -> Result<WrittenBackup> {
-        let Listing { cluster, session, sources, missing, unreachable_nodes, clock_skew } = listing;
+        let Listing { cluster, session, sources, missing, unreachable_nodes, clock_skew, .. } = listing;
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
         if let Some(skew) = clock_skew {
             manifest.time_ms = skew.correct(manifest.time_ms);
@@ -566,9 +572,19 @@ impl BackupWriter<'_> {
         // This stays if the operators cannot be listed.
         manifest.protected = self.connector.options.login.is_some();
         let (mut first_failure, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
+        let mut sent_together = Box::pin(self.save_small_namespaces(listing, cuts)).await;
+        let mut saved_bytes: u64 = sent_together.values().map(|sent| sent.saved.size_bytes).sum();
         for (index, (name, source)) in sources.iter().enumerate() {
-            let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
-            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, cuts.get(name), bytes_max).await {
+            let sent = match sent_together.remove(name) {
+                Some(sent) => Ok(sent),
+                None => {
+                    let transfer = self.transfer(index, source, cuts, self.bytes_max - saved_bytes);
+                    let sent = self.save_namespace(cluster, &source.0, &transfer, &silent_nodes).await;
+                    saved_bytes += sent.as_ref().map_or(0, |sent| sent.saved.size_bytes);
+                    sent
+                }
+            };
+            match sent.and_then(|sent| describe_snapshot(cluster, &source.0, &file_name(index, name), cuts.get(name), sent)) {
                 Ok((entry, confirmation)) => {
                     manifest.namespaces.push(entry);
                     confirmations.push(confirmation);
@@ -643,17 +659,42 @@ impl BackupWriter<'_> {
         manifest.password_hashes = saved.into_iter().map(|operator| (operator.name, operator.password_hash)).collect_map();
     }
 
-    /// Writes one snapshot, and returns its entry in the manifest.
+    /// Returns the snapshots that it has saved, by their namespaces. They share the limit on the files evenly.
+    async fn save_small_namespaces(&self, listing: &Listing, cuts: &BTreeMap<String, CutId>) -> BTreeMap<String, SentSnapshot> {
+        let Listing { cluster, sources, small, .. } = listing;
+        let mut transfers = Vec::new();
+        for (index, (name, source)) in sources.iter().enumerate() {
+            if small.contains(name) && self.may_hold(cluster, &source.0.spec.regions) {
+                transfers.push(self.transfer(index, source, cuts, self.bytes_max / sources.len() as u64));
+            }
+        }
+        save_together(transfers).await
+    }
+
+    fn transfer<'t>(&'t self, index: usize, source: &'t Source, cuts: &'t BTreeMap<String, CutId>, bytes_max: u64) -> Transfer<'t> {
+        let (namespace, connector) = source;
+        Transfer {
+            connector,
+            namespace: &namespace.name,
+            format: SnapshotFormat::Concur,
+            destination: self.options.region.as_deref().map_or(Destination::Undeclared, Destination::Region),
+            file: self.directory.join(file_name(index, &namespace.name)),
+            root_password: None,
+            bytes_max,
+            cut: cuts.get(&namespace.name),
+            backup_id: Some(self.id),
+        }
+    }
+
+    /// Writes one snapshot.
     async fn save_namespace(
         &self,
         cluster: &ClusterView,
-        (namespace, connector): &Source,
-        file_name: &str,
+        namespace: &NamespaceView,
+        transfer: &Transfer<'_>,
         silent_nodes: &BTreeSet<&String>,
-        cut: Option<&CutId>,
-        bytes_max: u64,
-    ) -> Result<(ManifestEntry, Confirmation), SaveError> {
-        let (name, rule) = (&namespace.name, &namespace.spec.regions);
+    ) -> Result<SentSnapshot, SaveError> {
+        let rule = &namespace.spec.regions;
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
         if !self.may_hold(cluster, rule) {
             return Err(SaveError::Refused(format!("it must stay in {rule}")));
@@ -661,32 +702,29 @@ impl BackupWriter<'_> {
         if !namespace.voters.is_empty() && namespace.voters.iter().chain(&namespace.learners).all(|node| silent_nodes.contains(node)) {
             return Err(Error::unreachable(format!("none of its members responds: {}", namespace.voters.join(", "))).into());
         }
-        let destination = self.options.region.as_deref().map_or(Destination::Undeclared, Destination::Region);
-        let file = &self.directory.join(file_name);
-        let transfer = Transfer {
-            connector,
-            namespace: name,
-            format: SnapshotFormat::Concur,
-            destination,
-            file,
-            root_password: None,
-            bytes_max,
-            cut,
-            backup_id: Some(self.id),
-        };
-        let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
-        match &saved.info {
-            SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
-                let mut entry = ManifestEntry::new(cluster, namespace, file_name, summary, saved.size_bytes);
-                (entry.stale, entry.disks) = (Some(saved.is_stale), saved.origin.disks.clone());
-                entry.disputed = saved.is_disputed;
-                entry.cut = cut.map(CutId::to_string);
-                Ok((entry, Confirmation::new(&transfer, &saved)))
-            }
-            _ => {
-                Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", endpoint_name(&saved.endpoint)))
-                    .into())
-            }
+        save_from_any_member(transfer, self.options.allow_stale).await
+    }
+}
+
+/// A snapshot's entry in the manifest.
+fn describe_snapshot(
+    cluster: &ClusterView,
+    namespace: &NamespaceView,
+    file_name: &str,
+    cut: Option<&CutId>,
+    SentSnapshot { saved, confirmation }: SentSnapshot,
+) -> Result<(ManifestEntry, Confirmation), SaveError> {
+    match &saved.info {
+        SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
+            let mut entry = ManifestEntry::new(cluster, namespace, file_name, summary, saved.size_bytes);
+            (entry.stale, entry.disks) = (Some(saved.is_stale), saved.origin.disks.clone());
+            entry.disputed = saved.is_disputed;
+            entry.cut = cut.map(CutId::to_string);
+            Ok((entry, confirmation))
+        }
+        _ => {
+            let endpoint = endpoint_name(&saved.endpoint);
+            Err(Error::failed(format!("{endpoint} serves another namespace of that name; repeat the command")).into())
         }
     }
 }
@@ -727,7 +765,9 @@ async fn list(connector: &Connector) -> Result<(ClusterView, DirectorySession)> 
     Ok((session.list().await?, session))
 }
 
-fn add_sources(sources: &mut BTreeMap<String, Source>, view: &ClusterView, connector: &Connector) {
+fn add_sources(sources: &mut BTreeMap<String, Source>, view: &ClusterView, session: &DirectorySession, connector: &Connector) {
+    // The session's token saves a login for each namespace. Without a directory, only the primary namespace's members could verify it.
+    let connector = Connector { auth: session.connector.auth.clone().filter(|_| view.has_directory), ..connector.clone() };
     for namespace in view.serving_namespaces() {
         let voters = || namespace.voters.iter().filter_map(|name| view.node(name));
         let address = |node: &NodeView| concur_tls::address(&node.client);

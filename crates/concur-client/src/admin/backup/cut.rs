@@ -1,8 +1,9 @@
 //! `PinnedCut` drives a [`Cut`]: one member of each store keeps a state in which every transaction is whole or absent.
 
-use crate::admin::connection::connector::{Connector, Purpose};
+use crate::admin::connection::connector::Connector;
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, Result};
+use crate::admin::handle::PARALLEL_CALLS_MAX;
 use crate::connection::scope::Scope;
 use crate::directory::NamespaceView;
 use crate::retry::random_nonzero;
@@ -10,6 +11,7 @@ use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, Cu
 use concur_proto::concur::admin::v1::CutBackupRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::cut_backup_request::Step;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -46,20 +48,11 @@ struct Member {
 impl PinnedCut {
     /// Cuts some or all stores of a scope. Each comes with a connector that reaches its voters.
     pub(in crate::admin) async fn make(scope: &str, stores: Vec<&(NamespaceView, Connector)>, ttl: Duration) -> Result<Self> {
-        let (mut pinned, mut timeout) =
-            (Self { id: CutId { scope: scope.into(), nonce: random_nonzero(), attempt: 0 }, members: Vec::new() }, CUT_TIME_MIN);
-        for (namespace, connector) in stores {
-            let connector = connector.within(Scope::of(&namespace.name), Purpose::Root);
-            let connection = connector.connect().await.map_err(|error| error.with_context(&namespace.name))?;
-            timeout = timeout.max(connection.timeout);
-            pinned.members.push(Member {
-                namespace: namespace.name.clone(),
-                namespace_id: namespace.id.0,
-                connector,
-                connection,
-                error: None,
-            });
-        }
+        let connections = Vec::from_iter(stores.into_iter().map(|(namespace, connector)| Member::connect(namespace, connector)));
+        let members: Vec<Member> = stream::iter(connections).buffered(PARALLEL_CALLS_MAX).try_collect().await?;
+        let timeout = members.iter().map(|member| member.connection.timeout).fold(CUT_TIME_MIN, Duration::max);
+        let mut pinned = Self { id: CutId { scope: scope.into(), nonce: random_nonzero(), attempt: 0 }, members };
+
         let (mut cut, started_at, mut replies) =
             (Cut::new(pinned.members.len(), pinned.id.nonce.into(), timeout), Instant::now(), Vec::new());
         loop {
@@ -113,15 +106,20 @@ impl PinnedCut {
 }
 
 impl Member {
+    async fn connect(namespace: &NamespaceView, connector: &Connector) -> Result<Self> {
+        let connector = connector.for_backup(Scope::of(&namespace.name));
+        let connection = connector.connect().await.map_err(|error| error.with_context(&namespace.name))?;
+        Ok(Self { namespace: namespace.name.clone(), namespace_id: namespace.id.0, connector, connection, error: None })
+    }
+
     async fn call(&mut self, request: CutBackupRequest) -> Option<CrossReply> {
         let step = request.step();
         if step == Step::Reserve && self.error.is_some() {
             self.connection = self.connector.connect().await.ok()?;
-        } else if step == Step::Renew {
-            // The token may have expired. Only this member has the cut.
-            self.connection.log_in().await.ok()?;
         }
-        let result = self.connection.call(RequestKind::Read, client!(AdminClient, self.connection).cut_backup(request)).await;
+        let connection = &self.connection;
+        let send = || async { connection.call(RequestKind::Read, client!(AdminClient, connection).cut_backup(request.clone())).await };
+        let result = connection.with_login(send).await;
         if matches!(step, Step::Reserve | Step::Pin) {
             self.error = result.as_ref().err().cloned();
         }

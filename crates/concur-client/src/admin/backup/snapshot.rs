@@ -14,8 +14,8 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::{NamespaceView, RegionRule};
-use confirmation::Confirmation;
 use destination::Destination;
+use source::SentSnapshot;
 use std::path::Path;
 use std::time::Duration;
 use transfer::Transfer;
@@ -65,14 +65,14 @@ impl Admin {
             namespace,
             format: *format,
             destination,
-            file,
+            file: file.into(),
             root_password,
             bytes_max: u64::MAX,
             cut: None,
             backup_id: None,
         };
-        let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
-        Confirmation::new(&transfer, &saved).send().await;
+        let SentSnapshot { saved, confirmation } = source::save_from_any_member(&transfer, *allow_stale).await?;
+        confirmation.send().await;
         self.report_omissions(options, &saved.endpoint).await;
         if saved.is_disputed && !allow_stale {
             return Err(Error::failed("the snapshot is saved, but has a disputed state, which may be wrong; --allow-stale accepts that"));

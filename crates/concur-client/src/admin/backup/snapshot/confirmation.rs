@@ -14,7 +14,8 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    pub(crate) fn new(transfer: &Transfer<'_>, saved: &SavedSnapshot) -> Self {
+    /// `connector` has the token with which the snapshot was saved.
+    pub(super) fn new(transfer: &Transfer<'_>, connector: &Connector, saved: &SavedSnapshot) -> Self {
         let region = if let Destination::Region(region) = transfer.destination { region.into() } else { String::new() };
         let request = saved.origin.namespace.clone().map(|(namespace, id)| ConfirmBackupRequest {
             namespace,
@@ -22,7 +23,7 @@ impl Confirmation {
             region,
             is_stale: saved.is_stale,
         });
-        Self { connector: transfer.member_connector().preferring(std::iter::once(saved.endpoint.clone())), request }
+        Self { connector: connector.preferring(std::iter::once(saved.endpoint.clone())), request }
     }
 
     /// A failure is only a warning, because the snapshot is safe.
@@ -36,9 +37,11 @@ impl Confirmation {
         self.connector.warn(&format!("{} is saved, but the cluster may list this backup as unconfirmed: {reason}", request.namespace));
     }
 
-    /// Logs in again, because a long backup outlasts a token.
+    /// A long backup outlasts its token.
     async fn call(&self, request: ConfirmBackupRequest) -> Result<bool> {
         let connection = self.connector.connect().await?;
-        Ok(connection.call(RequestKind::Read, client!(AdminClient, connection).confirm_backup(request)).await?.is_recorded)
+        let confirm =
+            || async { connection.call(RequestKind::Read, client!(AdminClient, connection).confirm_backup(request.clone())).await };
+        Ok(connection.with_login(confirm).await?.is_recorded)
     }
 }

@@ -1,11 +1,11 @@
 //! The choice of the member from which a snapshot is saved. A member without a quorum may lack any number of acknowledged writes.
 
+use super::confirmation::Confirmation;
 use super::destination::SaveError;
 use super::transfer::{SavedSnapshot, Staleness, Transfer};
 use crate::admin::connection::Connection;
 use crate::admin::connection::connector::Connector;
 use crate::admin::error::Error;
-use crate::error::texts::DecodeCause;
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,12 @@ const BUSY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The number of pauses after which the wait is reported. A member needs a moment to notice that its last transfer has ended.
 const QUIET_RETRIES_MAX: u32 = 4;
 
+/// A saved snapshot, of which its member does not know yet.
+pub(crate) struct SentSnapshot {
+    pub(crate) saved: SavedSnapshot,
+    pub(crate) confirmation: Confirmation,
+}
+
 /// The result of asking the members for a current snapshot.
 enum Source {
     Current(Box<SavedSnapshot>),
@@ -25,19 +31,37 @@ enum Source {
 }
 
 /// Tries one member after another, until one has a quorum and is idle. `allow_stale` applies if none has a quorum.
-pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SavedSnapshot, SaveError> {
+pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SentSnapshot, SaveError> {
     let connector = &transfer.member_connector().logged_in().await.map_err(Error::not_found_as_failure)?;
     let connection = &match retry_while_busy(connector, || save_current(transfer, connector)).await? {
-        Source::Current(saved) => return Ok(*saved),
+        Source::Current(saved) => return Ok(SentSnapshot::new(transfer, connector, *saved)),
         Source::Stale(connection) if allow_stale => *connection,
         Source::Stale(_) => return Err(SaveError::Stale),
     };
 
-    let saved = retry_while_busy(connector, || save(transfer, connector, connection, Staleness::Allowed)).await?;
+    let saved = retry_while_busy(connector, || save(transfer, connection, Staleness::Allowed)).await?;
     let consequence = "the snapshot contains this member's applied state, and may lack the latest writes";
     let namespace = if transfer.namespace.is_empty() { "the primary namespace" } else { transfer.namespace };
     connector.note(&format!("{} could not reach a quorum of {namespace}: {consequence}", connection.endpoint));
-    Ok(saved)
+    Ok(SentSnapshot::new(transfer, connector, saved))
+}
+
+/// One attempt, at a member whose state is current and undisputed. After a failure, [`save_from_any_member`] finds the cause.
+pub(crate) async fn save_from_first_member(transfer: &Transfer<'_>) -> Option<SentSnapshot> {
+    let connector = transfer.member_connector();
+    let mut search = connector.search();
+    let node = search.next().await.filter(|node| node.is_preferred && !node.is_disputed)?;
+    search.put_back(node);
+
+    let connection = connector.connect_through(&mut search).await.ok()?;
+    let saved = save(transfer, &connection, Staleness::Rejected).await.ok()?;
+    Some(SentSnapshot::new(transfer, &connector.following(&connection), saved))
+}
+
+impl SentSnapshot {
+    fn new(transfer: &Transfer<'_>, connector: &Connector, saved: SavedSnapshot) -> Self {
+        Self { confirmation: Confirmation::new(transfer, connector, &saved), saved }
+    }
 }
 
 async fn retry_while_busy<T, F>(connector: &Connector, attempt: impl Fn() -> F) -> Result<T, SaveError>
@@ -81,7 +105,7 @@ async fn save_current(transfer: &Transfer<'_>, connector: &Connector) -> Result<
     let (mut stale_member, mut busy_rejection, mut first_failure) = (None, None, None);
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;
-        match save(transfer, connector, &connection, Staleness::Rejected).await {
+        match save(transfer, &connection, Staleness::Rejected).await {
             Ok(saved) => {
                 if node.is_disputed {
                     let (name, endpoint) = (transfer.namespace, &connection.endpoint);
@@ -125,14 +149,9 @@ async fn applied_position(connection: &Connection) -> Option<(u64, u64)> {
 }
 
 /// Logs in again if the token has ended during the attempts at other members, or is unknown at this one.
-async fn save(
-    transfer: &Transfer<'_>,
-    connector: &Connector,
-    connection: &Connection,
-    staleness: Staleness,
-) -> Result<SavedSnapshot, SaveError> {
+async fn save(transfer: &Transfer<'_>, connection: &Connection, staleness: Staleness) -> Result<SavedSnapshot, SaveError> {
     match transfer.save(connection, staleness).await {
-        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && failure.error_cause().needs_login() => {
+        Err(SaveError::Failed(failure)) if connection.may_cure_by_login(&failure) => {
             connection.log_in().await?;
             transfer.save(connection, staleness).await
         }

@@ -3,7 +3,7 @@
 use super::destination::{Destination, SaveError, SnapshotOrigin};
 use super::files::io_failure;
 use crate::admin::backup::cut::CutId;
-use crate::admin::connection::connector::{Connector, Notice, Purpose};
+use crate::admin::connection::connector::{Connector, Notice};
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, Result};
 use crate::connection::scope::Scope;
@@ -14,7 +14,7 @@ use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{self, SnapshotResponse, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
 use std::fs::File;
 use std::io::{Read, Write};
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataValue;
@@ -58,7 +58,7 @@ pub(crate) struct Transfer<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) format: SnapshotFormat,
     pub(crate) destination: Destination<'a>,
-    pub(crate) file: &'a Path,
+    pub(crate) file: PathBuf,
     pub(crate) root_password: Option<&'a str>,
     /// The limit on a temporary file in Concur's format.
     pub(crate) bytes_max: u64,
@@ -76,13 +76,13 @@ pub(super) enum Staleness {
 }
 
 impl Transfer<'_> {
-    /// A connector to the namespace's members that has not logged in yet.
+    /// A connector to the namespace's members.
     pub(super) fn member_connector(&self) -> Connector {
-        self.connector.within(if self.namespace.is_empty() { Scope::Primary } else { Scope::of(self.namespace) }, Purpose::Root)
+        self.connector.for_backup(if self.namespace.is_empty() { Scope::Primary } else { Scope::of(self.namespace) })
     }
 
     pub(super) async fn save(&self, connection: &Connection, staleness: Staleness) -> Result<SavedSnapshot, SaveError> {
-        let pending = PendingFile::create(self.file, Access::Private).map_err(|error| io_failure("write", self.file, &error))?;
+        let pending = PendingFile::create(&self.file, Access::Private).map_err(|error| io_failure("write", &self.file, &error))?;
         let ((info, size_bytes), origin) = match self.format {
             SnapshotFormat::Concur => {
                 let (chunks, origin) = self.open_concur(connection).await?;
@@ -94,7 +94,7 @@ impl Transfer<'_> {
             }
         };
 
-        pending.commit().map_err(|error| io_failure("write", self.file, &error))?;
+        pending.commit().map_err(|error| io_failure("write", &self.file, &error))?;
         Ok(SavedSnapshot {
             info,
             size_bytes,
@@ -146,7 +146,7 @@ impl Transfer<'_> {
         staleness: Staleness,
         pending: &PendingFile,
     ) -> Result<(SnapshotInfo, u64), SaveError> {
-        let file = pending.file().try_clone().map_err(|error| io_failure("write", self.file, &error))?;
+        let file = pending.file().try_clone().map_err(|error| io_failure("write", &self.file, &error))?;
         let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let verifier = tokio::task::spawn_blocking(move || {
             concur_backup::inspect_snapshot(TeeReader { chunks: receiver, current_chunk: bytes::Bytes::new(), file })
@@ -181,7 +181,7 @@ impl Transfer<'_> {
         let mut progress = Progress::start(self.connector);
         while let Some(chunk) = next_chunk(connection, &mut chunks).await? {
             progress.add(chunk.blob.len());
-            pending.file().write_all(&chunk.blob).map_err(|error| io_failure("write", self.file, &error))?;
+            pending.file().write_all(&chunk.blob).map_err(|error| io_failure("write", &self.file, &error))?;
         }
         match concur_backup::inspect_file(&pending.temporary_path(), FileOptions::default()) {
             Ok(info @ SnapshotInfo::Etcd(_)) => Ok((info, progress.received_bytes)),
