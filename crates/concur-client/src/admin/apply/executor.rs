@@ -1,16 +1,18 @@
 //! `Executor` carries out a plan: it lists the cluster, asks the rollout for an instruction, performs that, and starts again.
+//! Creations that follow each other share one listing.
 //!
 //! It never repeats a request by itself. After a conflict or a lost reply, the next listing shows whether the step is still needed.
 
 use super::progress::{PollTimer, ProgressLog};
 use crate::admin::connection::directory_session::STALL_TIMEOUT;
 use crate::admin::error::{Error, ErrorKind, Result};
-use crate::admin::handle::Admin;
+use crate::admin::handle::{Admin, PARALLEL_CALLS_MAX};
 use crate::admin::placement::reconfiguration::{Reconfiguration, SupersededChange};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
 use concur_directory::apply::StartRollout;
 use concur_directory::apply::{Instruction, Observation, Rollout};
+use futures_util::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -75,10 +77,19 @@ impl<'a> Executor<'a> {
         let observation = self.observe().await?;
         let view = &observation.view;
 
-        match self.rollout.next(&observation).map_err(apply::Error::from)? {
+        let (instruction, creations) = self.rollout.next_with_creations(&observation).map_err(apply::Error::from)?;
+        match instruction {
             Instruction::Send { step, request } => {
                 self.start_step(&step);
                 self.send(&step, request, view).await?;
+
+                // Without a directory, that request was only its bootstrap.
+                for creation in creations.into_iter().filter(|_| view.has_directory) {
+                    let Instruction::Send { step, request } = creation else { break };
+                    self.failing_since = None;
+                    self.start_step(&step);
+                    self.send(&step, request, view).await?;
+                }
             }
             Instruction::Switch { step, namespace, epoch, strategy } => {
                 self.start_step(&step);
@@ -179,13 +190,17 @@ impl<'a> Executor<'a> {
 
     /// Waits for the members to apply their new settings. A failure is only a warning, because they keep trying.
     async fn confirm_settings(&self, view: &ClusterView) {
-        for step in self.plan.steps().filter(|step| has_settings(&step.action)) {
-            for name in namespaces_of(&step.subject, view) {
-                if let Err(error) = self.admin.wait_for_settings(name).await {
-                    self.admin.connector.warn(&format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
-                    // One warning stands for all shards of a route.
-                    break;
-                }
+        let steps = self.plan.steps().filter(|step| has_settings(&step.action));
+        let confirmations = Vec::from_iter(steps.map(|step| self.confirm_settings_of(namespaces_of(&step.subject, view))));
+        stream::iter(confirmations).buffered(PARALLEL_CALLS_MAX).count().await;
+    }
+
+    async fn confirm_settings_of(&self, namespaces: &[String]) {
+        for name in namespaces {
+            if let Err(error) = self.admin.wait_for_settings(name).await {
+                self.admin.connector.warn(&format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
+                // One warning stands for all shards of a route.
+                break;
             }
         }
     }

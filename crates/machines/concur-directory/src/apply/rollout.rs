@@ -14,6 +14,9 @@ use crate::{ClusterView, DirectoryRequest, QuorumChoice, RequestInternals};
 use concur_peers::APPLY_LEVEL;
 use std::collections::BTreeSet;
 
+/// The most creations that one listing may justify.
+const CREATIONS_MAX: usize = 64;
+
 /// The state of one `concur apply`. Its caller observes the cluster, calls [`next`](Self::next), performs the instruction, and repeats.
 #[derive(Debug, Clone)]
 pub struct Rollout {
@@ -93,29 +96,63 @@ impl Rollout {
     /// [`PlanError::Conflict`] after another operator's change, [`PlanError::MissingConsent`] if the cluster's state has made a step
     /// risky, and [`PlanError::NotReady`] below feature level 7.
     pub fn next(&mut self, observation: &Observation) -> Result<Instruction, PlanError> {
-        let view = &observation.view;
+        Ok(self.next_with_creations(observation)?.0)
+    }
+
+    /// Like [`next`](Self::next). If the instruction creates something, this also returns the creations that follow it directly in the same
+    /// plan. The caller may send them in order, until one fails, without observing the cluster in between.
+    ///
+    /// That is safe because a creation changes nothing that exists, fails if its name has been taken, and was rehearsed on the result of
+    /// those before it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`next`](Self::next).
+    pub fn next_with_creations(&mut self, observation: &Observation) -> Result<(Instruction, Vec<Instruction>), PlanError> {
         // A node that joins or returns can make a repair possible that nobody has reviewed. It is left to the next plan.
         let repairs = self.remaining.changes.iter().filter(|change| change.differences.iter().any(is_repair));
         let approved_repairs: BTreeSet<&Subject> = repairs.map(|change| &change.subject).collect();
         let plan = match plan_with_repairs(&self.spec, observation, self.find_strategy, &|subject| approved_repairs.contains(subject)) {
             Ok(plan) => plan,
-            Err(PlanError::NotReady(reason)) => return self.wait(reason),
+            Err(PlanError::NotReady(reason)) => return Ok((self.wait(reason)?, Vec::new())),
             Err(error) => return Err(PlanError::Conflict(format!("the cluster has changed since the plan was made: {error}"))),
         };
         for change in &plan.changes {
             self.check_approved(change)?;
         }
+
         // Once a namespace exists, a new plan lists its remaining steps later than the approved one does.
-        let position = |change: &&PlannedChange| self.position_of(change).unwrap_or(usize::MAX);
-        let Some(change) = plan.changes.iter().min_by_key(position) else { return Ok(Instruction::Done(plan)) };
-        let Some(step) = change.steps.first().cloned() else { return Ok(Instruction::Done(plan)) };
+        let mut changes = Vec::from_iter(&plan.changes);
+        changes.sort_by_cached_key(|change| self.position_of(change).unwrap_or(usize::MAX));
+        let first = self.instruct(&plan, changes.first().copied(), &observation.view)?;
+
+        let mut creations = Vec::new();
+        for (previous, change) in changes.iter().zip(changes.iter().skip(1)).take(CREATIONS_MAX - 1) {
+            // The further steps of a change come before the next change, and depend on a listing.
+            let follows_creation = previous.steps.len() == 1 && self.ready_creation(previous).is_some();
+            let Some(step) = self.ready_creation(change).filter(|_| follows_creation) else { break };
+            creations.push(instruction_for(step.clone(), &observation.view)?);
+        }
+        Ok((first, creations))
+    }
+
+    /// The first step of a change, if that is a creation which nothing prevents.
+    fn ready_creation<'c>(&self, change: &'c PlannedChange) -> Option<&'c Step> {
+        let is_ready = change.obstacle.is_none() && self.approved_change(change).is_some() && self.check_risks(change).is_ok();
+        change.steps.first().filter(|step| is_ready && step.action.is_creation())
+    }
+
+    /// The instruction for a plan's next change.
+    fn instruct(&mut self, plan: &ChangePlan, change: Option<&PlannedChange>, view: &ClusterView) -> Result<Instruction, PlanError> {
+        let Some(change) = change else { return Ok(Instruction::Done(plan.clone())) };
+        let Some(step) = change.steps.first().cloned() else { return Ok(Instruction::Done(plan.clone())) };
         if view.feature_level < APPLY_LEVEL {
             return Err(PlanError::NotReady(format!("applying a file needs feature level {APPLY_LEVEL}; upgrade and start every node")));
         }
 
         if let Action::Await(reason) = &step.action {
             let reason = reason.clone();
-            self.forget_finished(&plan);
+            self.forget_finished(plan);
             return Ok(Instruction::Wait { step, reason });
         }
         if let Some(reason) = change.obstacle.clone() {
@@ -128,7 +165,7 @@ impl Rollout {
                 None => Err(error),
             };
         }
-        self.forget_finished(&plan);
+        self.forget_finished(plan);
         instruction_for(step, view)
     }
 
