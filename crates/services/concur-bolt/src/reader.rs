@@ -111,15 +111,17 @@ impl<R: Read + Seek> Reader<R> {
         }
         // `open` has checked that all pages are within the file.
         let offset = number * self.page_bytes;
-        let mut header = [0; PAGE_HEADER_BYTES];
-        read_at(&mut self.file, offset, &mut header).map_err(|error| map_read_error(error, number))?;
-        let overflow = u64::from(u32::from_le_bytes([header[12], header[13], header[14], header[15]]));
+        let mut bytes = vec![0; self.page_bytes as usize];
+        read_at(&mut self.file, offset, &mut bytes).map_err(|error| map_read_error(error, number))?;
+
+        let overflow = u64::from(u32::from_le_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]));
         let page_span = overflow + 1;
         if page_span > self.page_count - number || page_span * self.page_bytes > PAGE_SPAN_BYTES_MAX {
             return Err(damaged_error("its overflow count is out of range"));
         }
-        let mut bytes = vec![0; (page_span * self.page_bytes) as usize];
-        read_at(&mut self.file, offset, &mut bytes).map_err(|error| map_read_error(error, number))?;
+        bytes.resize((page_span * self.page_bytes) as usize, 0);
+        self.file.read_exact(&mut bytes[self.page_bytes as usize..]).map_err(|error| map_read_error(error, number))?;
+
         let page = Page::parse(number, bytes.into())?;
         if page.number != number {
             return Err(damaged_error("its header has a different page number"));

@@ -1,8 +1,7 @@
 //! Imports a store from an etcd snapshot file. The file is untrusted, so everything in it is validated.
 //!
-//! The import makes two passes. The first validates the contents and determines what to keep, and the second emits the state entries. For
-//! each key it remembers the latest version and the version that survives compaction, which is no more than the node holds in memory
-//! anyway.
+//! The import makes three passes. The first validates the versions and decides which to keep, the second hashes those, and the third emits
+//! the state entries. Only the first looks keys up. It leaves a few flags for each version, which is less than the node holds in memory.
 
 use super::{ALARM, AUTH, AUTH_ROLES, AUTH_USERS, FINISHED_COMPACTION, KEY, LEASE, META, SCHEDULED_COMPACTION, parse_revision_key};
 use bytes::Bytes;
@@ -99,7 +98,8 @@ pub struct Summary {
     auth: Vec<PortableAuth>,
     alarms: Vec<Alarm>,
     leases_by_id: BTreeMap<LeaseId, ImportedLease>,
-    key_histories: HashMap<Box<[u8]>, KeyHistory>,
+    /// The flags of each version in the file, in order.
+    version_flags: Vec<VersionFlags>,
 }
 
 /// A lease's granted and remaining TTL.
@@ -109,12 +109,14 @@ struct ImportedLease {
     remaining_s: i64,
 }
 
-/// A key's latest version, and its base version: the latest at or below the compacted revision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct KeyHistory {
-    latest_version: (Revision, u64),
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct VersionFlags {
+    /// Whether it is at or above the compacted revision.
+    is_recent: bool,
+    /// Whether it is its key's value at the compacted revision.
+    is_base: bool,
+    /// Whether it is its key's present value.
     is_live: bool,
-    base_version: Option<(Revision, u64)>,
 }
 
 /// Whether a file that starts with these bytes is a bbolt database.
@@ -150,16 +152,17 @@ pub fn inspect<R: Read + Seek>(mut file: R, options: FileOptions) -> Result<Summ
         auth,
         alarms,
         leases_by_id,
-        key_histories: HashMap::new(),
+        version_flags: Vec::new(),
     };
-    index_keys(&mut reader, &mut summary)?;
+    // A bump compacts every revision in the file.
+    let compacted = if options.raise > 0 { Revision(i64::MAX) } else { meta.compacted_revision };
+    index_keys(&mut reader, &mut summary, compacted)?;
     if options.raise > 0 {
         let bumped_revision = i64::try_from(options.raise).ok().and_then(|bump| summary.revision.checked_add(bump));
         summary.revision = bumped_revision
             .filter(|&revision| revision < i64::MAX / 2)
             .ok_or_else(|| corruption_error("the revision bump is too large"))?;
         summary.compacted = summary.revision;
-        summary.key_histories.values_mut().for_each(|history| history.base_version = Some(history.latest_version));
     }
     verify_and_hash(&mut reader, &mut summary)?;
     Ok(summary)
@@ -200,8 +203,8 @@ impl<'a, R: Read + Seek> Importer<'a, R> {
             quota_bytes: QUOTA_BYTES,
             alarms: summary.alarms.clone(),
         }))?;
-        for version in read_versions(&mut self.reader)? {
-            if let Some(version) = summary.filter_version(version?) {
+        for (index, version) in read_versions(&mut self.reader)?.enumerate() {
+            if let Some(version) = summary.filter_version(index, version?) {
                 put(&PortableEntry::Version(version))?;
             }
         }
@@ -211,17 +214,13 @@ impl<'a, R: Read + Seek> Importer<'a, R> {
 
 impl Summary {
     /// Returns the version to import, or `None` if compaction removes it.
-    fn filter_version(&self, mut version: PortableVersion) -> Option<PortableVersion> {
-        let position = (version.kv.mod_revision, version.sub);
-        let history = self.key_histories.get(&version.kv.key[..])?;
-        let compacted = Revision(self.compacted);
-        let is_base = history.base_version == Some(position);
-        let is_retained = position.0 >= compacted || (is_base && !version.deleted);
+    fn filter_version(&self, index: usize, mut version: PortableVersion) -> Option<PortableVersion> {
+        let flags = self.version_flags.get(index).filter(|flags| flags.is_recent || flags.is_base)?;
         // Detach a key from a missing lease: etcd tolerates a dangling lease id, but this store would fail to load.
-        if history.latest_version == position && !self.leases_by_id.contains_key(&version.kv.lease) {
+        if flags.is_live && !self.leases_by_id.contains_key(&version.kv.lease) {
             version.kv.lease = LeaseId::NONE;
         }
-        is_retained.then_some(version)
+        Some(version)
     }
 }
 
@@ -328,9 +327,10 @@ fn read_alarms<R: Read + Seek>(reader: &mut Reader<R>) -> Result<Vec<Alarm>, Fil
     Ok(alarms)
 }
 
-/// Finds the store's revision, and builds the [`KeyHistory`] of each key.
-fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
-    let (compacted, mut previous) = (Revision(summary.compacted), None);
+/// Finds the store's revision, and sets the flags of each version.
+fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary, compacted: Revision) -> Result<(), FileError> {
+    let mut latest_indexes = HashMap::<Box<[u8]>, usize>::new();
+    let mut previous = None;
     for version in read_versions(reader)? {
         let PortableVersion { kv, sub, deleted } = version?;
         let position = (kv.mod_revision, sub);
@@ -340,24 +340,25 @@ fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> 
         }
         summary.revision = summary.revision.max(position.0.0);
         if kv.key.is_empty() {
+            summary.version_flags.push(VersionFlags::default());
             continue;
         }
-        let base_version = (position.0 <= compacted).then_some(position);
-        match summary.key_histories.get_mut(&kv.key[..]) {
-            Some(history) => {
-                *history = KeyHistory { latest_version: position, is_live: !deleted, base_version: base_version.or(history.base_version) }
-            }
-            None => drop(
-                summary.key_histories.insert(kv.key[..].into(), KeyHistory { latest_version: position, is_live: !deleted, base_version }),
-            ),
+
+        let is_compacted = kv.mod_revision <= compacted;
+        if let Some(index) = latest_indexes.insert(kv.key[..].into(), summary.version_flags.len()) {
+            let replaced = &mut summary.version_flags[index];
+            replaced.is_live = false;
+            replaced.is_base &= !is_compacted;
         }
+        let is_recent = kv.mod_revision >= compacted;
+        summary.version_flags.push(VersionFlags { is_recent, is_base: is_compacted && !deleted, is_live: !deleted });
     }
     Ok(())
 }
 
 /// Counts and hashes the retained data, and checks that no revision after the compacted one is missing.
 fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> Result<(), FileError> {
-    summary.keys = summary.key_histories.values().filter(|history| history.is_live).count() as u64;
+    summary.keys = summary.version_flags.iter().filter(|flags| flags.is_live).count() as u64;
     let (mut version_count, mut hash) = (0, summary.hash);
     for number in [summary.revision, summary.compacted] {
         hash = hash_field(hash, &number.to_le_bytes());
@@ -372,8 +373,8 @@ fn verify_and_hash<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary
         }
     }
     let mut previous = Revision(summary.compacted).max(Revision::EMPTY);
-    for version in read_versions(reader)? {
-        let Some(PortableVersion { kv, sub, deleted }) = summary.filter_version(version?) else { continue };
+    for (index, version) in read_versions(reader)?.enumerate() {
+        let Some(PortableVersion { kv, sub, deleted }) = summary.filter_version(index, version?) else { continue };
         version_count += 1;
         for number in [kv.mod_revision.0, kv.create_revision.0, kv.version, kv.lease.0, sub as i64, i64::from(deleted)] {
             hash = hash_field(hash, &number.to_le_bytes());
