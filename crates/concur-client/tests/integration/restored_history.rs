@@ -7,7 +7,7 @@ use concur_client::admin::{
 };
 use concur_client::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur_client::{Level, Store};
-use concur_directory::HISTORY_MS_MAX;
+use concur_directory::{HISTORY_MS_MAX, RequestInternals};
 use concur_kv::{Access, Answer, Author, HistoryPage, HistoryQuery, Permission, Query};
 use std::time::Duration;
 

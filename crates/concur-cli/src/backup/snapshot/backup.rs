@@ -26,7 +26,7 @@ use summary::{ENTRY_HEADERS, describe_state, entry_cells};
 pub(crate) enum BackupCommand {
     /// Save a snapshot of every namespace, the audit log and a manifest
     ///
-    /// The snapshots are taken one after another, so they are not one point in time. Every transaction across namespaces is whole or absent.
+    /// The snapshots are not from one point in time. Every transaction across namespaces is whole or absent.
     Save(Box<BackupSaveArgs>),
     /// Make a consistent cut of a transaction scope, of which each region saves its share with `backup save --cut`
     Cut(cut::BackupCutArgs),

@@ -6,7 +6,7 @@ use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, Namespa
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_base::GroupId;
 use concur_directory::proto::creation_to_proto;
-use concur_directory::{HISTORY_MS_MAX, History, PlacementPlanner, RequestInternals, RestorePolicy, drop_unknown_leaders};
+use concur_directory::{HISTORY_MS_MAX, History, PlacementPlanner, RequestInternals, RestorePolicy, STORE_KIND, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;
 use std::sync::OnceLock;
 
@@ -148,7 +148,7 @@ impl RestorePlan<'_> {
         namespace.kind = match outline.kind.as_str() {
             // A machine of this name is its cluster's default kind.
             "custom" => String::new(),
-            "" => concur_directory::STORE_KIND.into(),
+            "" => STORE_KIND.into(),
             _ => outline.kind,
         };
         (namespace.strategy, namespace.is_per_key, namespace.settings) = (outline.strategy, outline.is_per_key, self.settings());
@@ -166,6 +166,12 @@ impl RestorePlan<'_> {
         drop_unknown_leaders(&mut settings, |leader| self.cluster.node(leader).is_some() || self.allows(&self.rule, leader));
         if self.name != self.entry.name {
             (settings.etcd_port, settings.zookeeper_port) = (None, None);
+            // `default` holds the cluster's default `history`, even if it has none of its own.
+            let outline = self.saved.outline.as_ref();
+            let lacks_history = outline.is_some_and(|outline| outline.is_per_key || !["", STORE_KIND].contains(&outline.kind.as_str()));
+            if lacks_history {
+                settings.history_ms = None;
+            }
         }
         settings
     }
