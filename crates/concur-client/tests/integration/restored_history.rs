@@ -105,7 +105,8 @@ async fn only_a_name_that_the_cluster_never_had_keeps_the_history() {
     assert_eq!(copied.keys, saved.keys);
     assert_eq!(copied.revisions, saved.revisions);
 
-    node.admin.repeat_erasures(&[ErasedKeys::new(receipt, "ada", "")], &RepetitionOptions::default()).await.unwrap();
+    let report = node.admin.repeat_erasures(&[ErasedKeys::new(receipt, "ada", "")], &RepetitionOptions::default()).await.unwrap();
+    assert!(report.open_receipts.is_empty(), "{report:?}");
     assert_eq!(values_of(&copy).await, ["red", "blue"]);
 
     node.admin.send(DirectoryRequest::remove_namespace("former", false).reviewed()).await.unwrap();
