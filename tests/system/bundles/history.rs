@@ -8,15 +8,14 @@ use concur_testkit::{CommandExt, TIMEOUT, TempDir};
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::runtime::Runtime;
 
 const SETTING_COUNT: usize = 2000;
 const ACCOUNT_COUNT: u64 = 8;
 const ERASED_KEY: &str = "shop/customer/forget-me";
 
-fn open_as(operator: &Operator, user: &str) -> Keyspace {
+fn options_of(operator: &Operator, user: &str) -> Options {
     let profile = Profile::load(operator.dir.join("prod/client.toml")).unwrap().options().unwrap();
-    Keyspace::open("shop", Options { login: Some(Login::new(user, "secret")), timeout: TIMEOUT, ..profile }).unwrap()
+    Options { login: Some(Login::new(user, "secret")), timeout: TIMEOUT, ..profile }
 }
 
 async fn write_settings(shop: &Keyspace, value: &str) {
@@ -27,7 +26,9 @@ async fn write_settings(shop: &Keyspace, value: &str) {
 }
 
 /// Moves 1 from each account to the next, until it is stopped. Returns the number of transfers.
-async fn run_bank(shop: Keyspace, is_stopped: Arc<AtomicBool>) -> u64 {
+#[tokio::main(flavor = "current_thread")]
+async fn run_bank(options: Options, is_stopped: Arc<AtomicBool>) -> u64 {
+    let shop = Keyspace::open("shop", options).unwrap();
     let mut count = 0;
     while !is_stopped.load(Ordering::Relaxed) {
         let transfer = shop.run(move |txn| async move {
@@ -48,9 +49,9 @@ fn parse_balance(value: &[u8]) -> i64 {
     str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-#[test]
+#[tokio::test]
 #[ignore = "slow; `cargo xtask full recipes` runs it"]
-fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
+async fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
     let operator = Operator { dir: TempDir::new("history") };
     let hosts = [(); 3].map(|()| format!("127.0.0.1:{}", free_peer_port())).join(",");
     let commands = operator.next_commands(&format!("init --out prod --hosts {hosts}"));
@@ -68,16 +69,15 @@ fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
         root(&format!("user grant-role {user} writer --keyspace shop")).assert_success();
     }
 
-    let runtime = Runtime::new().unwrap();
-    let _context = runtime.enter();
-    let (deployer, teller) = (open_as(&operator, "deployer"), open_as(&operator, "teller"));
-    runtime.block_on(write_settings(&teller, "good"));
+    let open_as = |user: &str| Keyspace::open("shop", options_of(&operator, user)).unwrap();
+    write_settings(&open_as("teller"), "good").await;
     root(&format!("put {ERASED_KEY} Ada --keyspace shop")).assert_success();
     assert!(files_contain(&operator.dir.join("prod/nodes"), ERASED_KEY), "the search must be able to find the key");
 
     let is_stopped = Arc::new(AtomicBool::new(false));
-    let bank = runtime.spawn(run_bank(teller.clone(), is_stopped.clone()));
-    runtime.block_on(write_settings(&deployer, "bad"));
+    let (bank_options, bank_stop) = (options_of(&operator, "teller"), is_stopped.clone());
+    let bank = std::thread::spawn(move || run_bank(bank_options, bank_stop));
+    write_settings(&open_as("deployer"), "bad").await;
     root("put shop/setting/0007 hotfix --keyspace shop").assert_success();
     root(&format!("erase {ERASED_KEY} --keyspace shop --yes")).assert_success();
 
@@ -91,7 +91,7 @@ fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
     root(revert).assert_fails_with(64, &["nothing was changed", "--yes"]);
     let summary = root(&format!("{revert} --yes")).json_output();
     is_stopped.store(true, Ordering::Relaxed);
-    assert!(runtime.block_on(bank).unwrap() > 0);
+    assert!(bank.join().unwrap() > 0);
 
     // The deployment's transaction with the fixed key stays whole, until a revert per key is asked for.
     assert_eq!(summary["restored"], SETTING_COUNT - 100, "{summary}");
@@ -99,10 +99,11 @@ fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
     assert_eq!(summary["kept_transaction"], 99, "{summary}");
     assert_eq!(root(&format!("{revert} --per-key --yes")).json_output()["restored"], 99);
 
-    let read = |prefix: &'static str| runtime.block_on(teller.get_prefix(prefix).into_future()).unwrap();
-    assert_eq!(read("shop/setting/").iter().filter(|setting| setting.value == "good").count(), SETTING_COUNT - 1);
-    assert_eq!(read("shop/setting/0007")[0].value, "hotfix");
-    assert_eq!(read("shop/bank/").iter().map(|account| parse_balance(&account.value)).sum::<i64>(), 0);
-    assert_eq!(read("shop/customer/").count, 0);
+    let teller = open_as("teller");
+    let read = async |prefix: &str| teller.get_prefix(prefix).await.unwrap();
+    assert_eq!(read("shop/setting/").await.iter().filter(|setting| setting.value == "good").count(), SETTING_COUNT - 1);
+    assert_eq!(read("shop/setting/0007").await[0].value, "hotfix");
+    assert_eq!(read("shop/bank/").await.iter().map(|account| parse_balance(&account.value)).sum::<i64>(), 0);
+    assert_eq!(read("shop/customer/").await.count, 0);
     assert!(!files_contain(&operator.dir.join("prod/nodes"), ERASED_KEY));
 }

@@ -169,7 +169,7 @@ impl World {
         }
         let (home, participants) = parts.split_first().unwrap();
         self.counter += 1;
-        let id = TxnId { ticket: self.shards[home.shard].cross_status().counter, home: store_id(home.shard), nonce: self.counter.into() };
+        let id = TxnId { ticket: self.shards[home.shard].cross_status().ticket, home: store_id(home.shard), nonce: self.counter.into() };
         let age = Age { started_ms: self.now_ms, nonce: id.nonce };
         let account = account_of(user);
 
