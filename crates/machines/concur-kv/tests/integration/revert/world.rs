@@ -141,7 +141,8 @@ impl World {
         if !query.is_lookup() && query.cursor.is_empty() {
             self.resolve_in(shard, |key| (&query.key..&query.range_end).contains(&key));
         }
-        let answer = StateMachine::query(&self.shards[shard], &Query::History(Box::new(query.clone())).to_bytes());
+        let query = Query::As { asker: Account::Node, query: Box::new(Query::History(Box::new(query.clone()))) };
+        let answer = StateMachine::query(&self.shards[shard], &query.to_bytes());
         match Reply::from_bytes(&answer).unwrap() {
             Reply::Read(Answer::History(page)) => Ok(*page),
             Reply::Read(Answer::HistoryRefused(error)) => Err(error),
