@@ -283,6 +283,24 @@ fn large_erasure_leaves_no_trace_of_its_keys_and_the_history_of_all_others() {
 }
 
 #[test]
+fn erasure_during_a_compaction_leaves_no_trace_of_its_keys() {
+    let mut store = store_with_timeline(None);
+    let engine = Arc::new(TestEngine::default());
+    for number in 0..4000 {
+        store.set(if number % 2 == 0 { "secret" } else { "other" }, "v");
+    }
+    restart(&mut store, &engine);
+    store.compact(3999);
+    assert!(store.0.is_compacting());
+
+    store.run(erase("secret", ""));
+    restart(&mut store, &engine);
+
+    assert!(!has_secret(&engine));
+    assert_eq!(format_changes(&store), "other=v");
+}
+
+#[test]
 fn erasure_removes_the_versions_of_the_queued_ones_that_it_purges() {
     let mut store = store_with_timeline(None);
     let engine = Arc::new(TestEngine::default());
