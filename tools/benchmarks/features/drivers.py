@@ -13,11 +13,14 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Sequence
+from concurrent import futures
 from pathlib import Path
 from typing import Protocol
 
 from deployment import Deployment
-from settings import PASSWORD
+from settings import PASSWORD, TIMEOUT_SECONDS
+
+from testkit import in_background
 
 from commands import Command
 
@@ -94,11 +97,11 @@ class CommandDriver:
             process = subprocess.Popen([self.programs[program], *arguments], cwd=directory, env=environment, stdin=stdin, stdout=output, stderr=output)
 
         # Only `wait4` reports the CPU time of one child.
-        with open(os.pidfd_open(process.pid)) as exit_event:
-            has_exited = select.select([exit_event], [], [], timeout_seconds)[0]
+        ending = in_background(os.wait4, process.pid, 0)
+        has_exited = bool(futures.wait([ending], timeout_seconds).done)
         if not has_exited:
             os.kill(process.pid, signal.SIGKILL)
-        _, process.returncode, usage = os.wait4(process.pid, 0)
+        _, process.returncode, usage = ending.result()
         self._cpu_seconds += usage.ru_utime + usage.ru_stime
 
         if not has_exited:
@@ -119,4 +122,5 @@ class CommandDriver:
         urls = [f"https://{endpoint}" for endpoint in self.deployment.cluster.endpoints]
         # `snapshot save` accepts only one.
         urls = urls[:1] if "snapshot" in self.command.line else urls
-        return {"ETCDCTL_ENDPOINTS": ",".join(urls), "ETCDCTL_CACERT": "ca.pem", "ETCDCTL_USER": f"{self.command.user}:{PASSWORD}"}
+        timeouts = {f"ETCDCTL_{name}_TIMEOUT": f"{TIMEOUT_SECONDS}s" for name in ("DIAL", "COMMAND")}
+        return {"ETCDCTL_ENDPOINTS": ",".join(urls), "ETCDCTL_CACERT": "ca.pem", "ETCDCTL_USER": f"{self.command.user}:{PASSWORD}", **timeouts}

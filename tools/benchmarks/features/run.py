@@ -28,7 +28,7 @@ from drivers import CommandDriver, Driver, DriverFailed, LibraryDriver  # noqa: 
 from feature_table import format_results, gap  # noqa: E402
 from meter import FAR_ROUND_TRIP_SECONDS, measure_far, measure_near  # noqa: E402
 from rows import ROWS, Row, draw_sizes  # noqa: E402
-from settings import USER  # noqa: E402
+from settings import TIMEOUT_SECONDS, USER  # noqa: E402
 from tables import Json  # noqa: E402
 
 import commands  # noqa: E402
@@ -50,6 +50,8 @@ class Bench(contextlib.ExitStack):
         self.options, self.go_driver, self.sizes = options, go_driver, sizes
         self.deployment = functools.cache(self._start_deployment)
         self.etcd_snapshot = functools.cache(self._save_etcd_snapshot)
+        # The system of the latest measurement, for the report of a failure.
+        self.system = ""
         self._costs: dict[tuple[str, str, str], Json] = {}
 
     def compare(self, row: Row, interface: str) -> Json:
@@ -70,6 +72,7 @@ class Bench(contextlib.ExitStack):
         if key in self._costs:
             return self._costs[key]
 
+        self.system = system
         with contextlib.ExitStack() as stack:
             with BUSY:
                 deployment = self.deployment(system)
@@ -110,7 +113,7 @@ class Bench(contextlib.ExitStack):
         save = commands.Command("etcdctl snapshot save keys.db", "root")
         driver = CommandDriver(deployment, {"etcdctl": self.options.etcd.with_name("etcdctl")}, lambda: save)
         driver.prepare()
-        driver.run(1, 120)
+        driver.run(1, TIMEOUT_SECONDS)
         return str(deployment.cluster.directory / "keys.db")
 
 
@@ -133,7 +136,7 @@ def measure_rows(bench: Bench, rows: Sequence[tuple[Row, str]], failures: list[s
             try:
                 results.append(result | bench.compare(row, interface))
             except (DriverFailed, TimeoutError) as error:
-                failures.append(f"FAILED: {name}: {error}")
+                failures.append(f"FAILED: {name}, on {bench.system}: {error}")
     return results
 
 
