@@ -236,8 +236,11 @@ func TestCallThatFailsInABatchIsRepeatedAlone(t *testing.T) {
 func TestFrozenNodeDelaysOneRangeLikeASingleRead(t *testing.T) {
 	mock := &mockKeyspace{hasSecondNode: true}
 	mock.run(t, func(t *testing.T, countRange func() map[string]int) {
-		countRange()
-		synctest.Wait()
+		// The first range connects to n2, and the second checks it.
+		for range 2 {
+			countRange()
+			synctest.Wait()
+		}
 		expectCounts(t, countRange(), map[string]int{"Run": 4})
 
 		mock.isFrozen.Store(true)

@@ -40,7 +40,7 @@ func (c *Cluster) connectMember(ctx context.Context, urls []string, namespace st
 	if reachable := c.awaitReachable(ctx, urls); len(reachable) > 0 {
 		if !slices.ContainsFunc(reachable, func(url string) bool { return c.linksMax(url) > 1 }) {
 			// The directory has named these nodes.
-			namespace = ""
+			namespace, reachable = "", c.preferVerified(reachable)
 		}
 		return c.connectAny(ctx, reachable, namespace)
 	}
@@ -56,6 +56,20 @@ func (c *Cluster) connectMember(ctx context.Context, urls []string, namespace st
 		cause = status.Convert(failure).Message()
 	}
 	return nil, rejectf(codes.Unavailable, "concur: no member's advertised address is reachable (%v: %s), and no endpoint leads to a member: %v", urls, cause, err)
+}
+
+// preferVerified returns the healthy addresses that need no check before a call, if there are any. The others' checks start now.
+func (c *Cluster) preferVerified(urls []string) []string {
+	var verified []string
+	for _, url := range urls {
+		if candidate, err := c.link(url, 0); err == nil && !candidate.hasFailedRecently() && candidate.startCheck("").hasSucceeded() {
+			verified = append(verified, url)
+		}
+	}
+	if len(verified) == 0 {
+		return urls
+	}
+	return verified
 }
 
 // connectAny returns a link whose node responds and, unless the namespace is empty, is its member.

@@ -78,6 +78,19 @@ func (l *link) verify(ctx context.Context, namespace string) error {
 		return err
 	}
 
+	check := l.startCheck(namespace)
+	select {
+	case <-check.done:
+		return check.err
+	case <-l.retired.Done():
+		return status.Errorf(codes.DeadlineExceeded, "concur: %s does not respond", l.endpoint)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// startCheck returns the latest check with this key, or starts one.
+func (l *link) startCheck(namespace string) *nodeCheck {
 	if age(*l.respondedAt.Load()) > idleTimeMax {
 		l.expireCheck(namespace)
 	}
@@ -98,14 +111,15 @@ func (l *link) verify(ctx context.Context, namespace string) error {
 			close(check.done)
 		}()
 	}
+	return check
+}
 
+func (c *nodeCheck) hasSucceeded() bool {
 	select {
-	case <-check.done:
-		return check.err
-	case <-l.retired.Done():
-		return status.Errorf(codes.DeadlineExceeded, "concur: %s does not respond", l.endpoint)
-	case <-ctx.Done():
-		return ctx.Err()
+	case <-c.done:
+		return c.err == nil
+	default:
+		return false
 	}
 }
 

@@ -8,7 +8,7 @@ from concurdb._client.page_size import FIRST_PAGE_KEYS, ROUND_BYTES, next_page_k
 from concurdb._client.runtime import now
 
 from cluster import StartMode
-from testkit import TIMEOUT_SECONDS
+from testkit import TIMEOUT_SECONDS, wait_for
 
 SHARD_COUNT = 4
 KEYS = [f"k{number:02}".encode() for number in range(40)]
@@ -88,12 +88,12 @@ def test_cache_is_fresh_after_a_slow_load(store, node, direct, monkeypatch):
 
 
 @pytest.mark.parametrize("revision", [0, 1])
-def test_watch_opens_with_two_requests_on_an_open_connection(store, node, revision):
+def test_watch_opens_with_two_requests_and_leaves_a_spare_connection(store, node, revision):
     node.reset()
-    connections = node.connections.copy()
     with store.watch("k", revision=revision):
-        assert paths(node) == ["kv/txn", "watch"]
-        assert node.connections <= connections
+        assert [path for path in paths(node) if path != "/version"] == ["kv/txn", "watch"]
+        router = store._inner._router
+        wait_for("a spare connection", lambda: router.context.pool.get().idle_count(router.nodes[0].address))
 
 
 @pytest.mark.parametrize("size", [4095, 4096, 1_000_000])

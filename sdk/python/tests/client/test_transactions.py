@@ -205,11 +205,11 @@ def test_large_snapshot_is_read_from_the_history(node, stores, bank):
     def delete_before_pages(request):
         if b"kv/range" in request:
             bank[0].delete(prefix="k")
-        return error_response(400, 11, "too large") if b'"limit":64' in request else None
+        return error_response(400, 11, "too large") if b'"limit":128' in request else None
 
     node.on_request = delete_before_pages
     assert transact({eu: Txn(success=[Range(prefix="k", **option) for option in options]), us: READ}).reads["eu"] == expected
-    assert not bank[0].get("k0") and node.times(b'"limit":64')
+    assert not bank[0].get("k0") and node.times(b'"limit":128')
 
 
 def test_function_sees_its_own_writes_without_a_scope(store):

@@ -301,6 +301,9 @@ class ConnectionPool:
             raise
         return connection
 
+    def idle_count(self, address: Address) -> int:
+        return len(self._idle[address, ""])
+
     def put_back(self, connection: Connection) -> None:
         if connection.response.is_last():
             connection.close()

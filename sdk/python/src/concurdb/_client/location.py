@@ -257,6 +257,10 @@ class MemberRouter(Router):
         if self._has_successor:
             raise self.replacement_error()
 
+    def expect_stream(self) -> None:
+        if not (node := self._choose_node(is_local=True)).needs_confirmation:
+            self._cluster.prober.open_spare(node.address)
+
     def replacement_error(self) -> NamespaceReplaced:
         if self._has_successor:
             return NamespaceReplaced(f"the namespace {self.namespace!r} was recovered or restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")

@@ -359,6 +359,9 @@ class Router:
         finally:
             mutex.release()
 
+    def expect_stream(self) -> None:
+        """Lets a subclass replace the connection that a watch will keep."""
+
     async def _prepare(self, deadline: float) -> None:
         """Lets a subclass update the nodes before a call."""
 

@@ -189,6 +189,7 @@ class Watch(_MemberStream[Event]):
     async def _open(self) -> Reply:
         checked_at = -math.inf
         if self._is_new:
+            self._router.expect_stream()
             revision = await self._tokens.synchronize()
             self._next_revision, self._is_new, checked_at = self._next_revision or revision + 1, False, now()
 
