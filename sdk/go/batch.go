@@ -9,6 +9,7 @@ import (
 	"context"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"strconv"
 	"sync"
@@ -22,7 +23,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"concur/batchpb"
 	"concur/historypb"
@@ -31,25 +31,12 @@ import (
 
 const (
 	batchCallsMax, batchRequestBytesMax = 256, 1 << 20
+	callStackBytes                      = 12 << 10
 	// roundDelayMax is how long calls wait for one that is not ready, for example because it must find another node.
 	roundDelayMax = 250 * time.Millisecond
 	// upgradeCheckInterval is how long a node that lacks batches is not sent another.
 	upgradeCheckInterval = time.Minute
 )
-
-// batchFields has the field of a batch's request and result for each method that it can carry.
-var batchFields = map[string]protoreflect.Name{
-	pb.KV_Range_FullMethodName:                 "range",
-	pb.KV_Txn_FullMethodName:                   "txn",
-	historypb.Histories_History_FullMethodName: "history",
-	txnpb.Transactions_Begin_FullMethodName:    "begin",
-	txnpb.Transactions_Prepare_FullMethodName:  "prepare",
-	txnpb.Transactions_Resolve_FullMethodName:  "resolve",
-	txnpb.Transactions_Reserve_FullMethodName:  "reserve",
-	txnpb.Transactions_Lock_FullMethodName:     "lock",
-	txnpb.Transactions_Unlock_FullMethodName:   "unlock",
-	txnpb.Transactions_Release_FullMethodName:  "release",
-}
 
 // A round collects the first attempts of concurrent calls.
 type round struct {
@@ -105,10 +92,19 @@ func forEachInRound(ctx context.Context, count, width int, call func(ctx context
 		if index >= width {
 			return call(ctx, index)
 		}
+		growStack(index)
 		member := &roundMember{round: shared}
 		defer member.leave()
 		return call(context.WithValue(ctx, roundMemberKey{}, member), index)
 	})
+}
+
+// growStack enlarges a new goroutine's stack while it is empty. Growing it in steps, inside the interceptors, takes a third of a round's CPU.
+//
+//go:noinline
+func growStack(index int) byte {
+	var frame [callStackBytes]byte
+	return frame[index%len(frame)]
 }
 
 // sendInRound returns false if the attempt must be sent singly. A batch may have tried it already, which its method allows.
@@ -118,9 +114,8 @@ func (r *namespaceRouter) sendInRound(ctx context.Context, a callAttempt) (isAns
 		return false, nil
 	}
 
-	field, isCarried := batchFields[a.method]
-	_, isTxn := a.request.(*pb.TxnRequest)
-	if !isCarried || isTxn && mayWrite(a.request) || !r.isShard || a.link.lacksBatches() {
+	request := wrapRequest(a.request)
+	if request == nil || !r.isShard || a.link.lacksBatches() {
 		member.leave()
 		return false, nil
 	}
@@ -128,7 +123,7 @@ func (r *namespaceRouter) sendInRound(ctx context.Context, a callAttempt) (isAns
 		return false, nil
 	}
 
-	b, index := member.round.join(ctx, a, field)
+	b, index := member.round.join(ctx, a, request)
 	select {
 	case <-b.done:
 	case <-ctx.Done():
@@ -137,7 +132,7 @@ func (r *namespaceRouter) sendInRound(ctx context.Context, a callAttempt) (isAns
 		member.round.flush()
 		<-b.done
 	}
-	return b.deliver(index, a, field)
+	return b.deliver(index, a)
 }
 
 func (m *roundMember) leave() {
@@ -149,12 +144,9 @@ func (m *roundMember) leave() {
 }
 
 // join adds an attempt to a batch, and returns its index there.
-func (r *round) join(ctx context.Context, a callAttempt, field protoreflect.Name) (*batch, int) {
+func (r *round) join(ctx context.Context, a callAttempt, request *batchpb.CallRequest) (*batch, int) {
 	headers, _ := metadata.FromOutgoingContext(ctx)
 	call := extractCall(headers)
-	request := new(batchpb.CallRequest)
-	message := request.ProtoReflect()
-	message.Set(message.Descriptor().Fields().ByName(field), protoreflect.ValueOfMessage(a.request.(proto.Message).ProtoReflect()))
 	bytes := proto.Size(request)
 
 	r.mutex.Lock()
@@ -250,7 +242,7 @@ func (b *batch) send() {
 }
 
 // deliver gives an attempt its response or its error, as a single call would.
-func (b *batch) deliver(index int, a callAttempt, field protoreflect.Name) (isAnswered bool, _ error) {
+func (b *batch) deliver(index int, a callAttempt) (isAnswered bool, _ error) {
 	if status.Code(b.err) == codes.Unavailable && len(b.trailer["concur-reason"]) == 0 {
 		// The node has failed, and not just the batch.
 		a.setMetadata(nil, b.trailer)
@@ -272,17 +264,56 @@ func (b *batch) deliver(index int, a callAttempt, field protoreflect.Name) (isAn
 		return code != codes.OutOfRange && code != codes.OK, status.Error(code, failure.Message)
 	}
 
-	outcome := result.ProtoReflect()
-	descriptor := outcome.Descriptor().Fields().ByName(field)
-	if !outcome.Has(descriptor) {
+	response, reply := unwrapResponse(result), a.reply.(proto.Message)
+	if reflect.TypeOf(response) != reflect.TypeOf(reply) {
 		return false, nil
 	}
 	a.setMetadata(headers, nil)
-	reply := a.reply.(proto.Message).ProtoReflect()
-	for descriptor, value := range outcome.Get(descriptor).Message().Range {
-		reply.Set(descriptor, value)
-	}
+	proto.Merge(reply, response)
 	return true, nil
+}
+
+// wrapRequest returns nil if a batch cannot carry the request.
+func wrapRequest(request any) *batchpb.CallRequest {
+	wrapped := new(batchpb.CallRequest)
+	switch request := request.(type) {
+	case *pb.RangeRequest:
+		wrapped.Method = &batchpb.CallRequest_Range{Range: request}
+	case *pb.TxnRequest:
+		if mayWrite(request) {
+			return nil
+		}
+		wrapped.Method = &batchpb.CallRequest_Txn{Txn: request}
+	case *historypb.HistoryRequest:
+		wrapped.Method = &batchpb.CallRequest_History{History: request}
+	case *txnpb.BeginRequest:
+		wrapped.Method = &batchpb.CallRequest_Begin{Begin: request}
+	case *txnpb.PrepareRequest:
+		wrapped.Method = &batchpb.CallRequest_Prepare{Prepare: request}
+	case *txnpb.ResolveRequest:
+		wrapped.Method = &batchpb.CallRequest_Resolve{Resolve: request}
+	case *txnpb.ReserveRequest:
+		wrapped.Method = &batchpb.CallRequest_Reserve{Reserve: request}
+	case *txnpb.LockRequest:
+		wrapped.Method = &batchpb.CallRequest_Lock{Lock: request}
+	case *txnpb.UnlockRequest:
+		wrapped.Method = &batchpb.CallRequest_Unlock{Unlock: request}
+	case *txnpb.ReleaseRequest:
+		wrapped.Method = &batchpb.CallRequest_Release{Release: request}
+	default:
+		return nil
+	}
+	return wrapped
+}
+
+// unwrapResponse returns nil if the result has no outcome that this release knows.
+func unwrapResponse(result *batchpb.CallResult) proto.Message {
+	message := result.ProtoReflect()
+	field := message.WhichOneof(message.Descriptor().Oneofs().Get(0))
+	if field == nil {
+		return nil
+	}
+	return message.Get(field).Message().Interface()
 }
 
 func (a callAttempt) setMetadata(header, trailer metadata.MD) {
