@@ -112,6 +112,16 @@ def test_first_range_takes_one_login_and_two_rounds_on_one_connection(bank, prox
     assert proxy.connections <= connections
 
 
+@pytest.mark.parametrize("limit", [0, len(KEYS)])
+def test_range_that_outgrows_its_batch_is_read_singly(bank, proxy, monkeypatch, limit):
+    monkeypatch.setattr("concurdb._client.range_merge._BATCH_BYTES", SHARD_COUNT)
+    result = bank.range(prefix="k", limit=limit)
+    assert [item.key for item in result] == KEYS
+    assert result.count == len(KEYS)
+    assert paths(proxy).count("concur/batch") == 2
+    assert len(proxy.times(b"packed-range")) >= SHARD_COUNT
+
+
 def test_each_round_of_a_transaction_is_one_request(bank, proxy):
     bank.range(prefix="k", atomic=True)
     proxy.reset()

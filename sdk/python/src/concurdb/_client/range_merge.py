@@ -15,6 +15,8 @@ from .routes import Cursor, Position
 from .status import Json
 
 _key_of = attrgetter("key")
+# A batch carries keys as JSON, which costs the client and the node far more than the packed form of a single call.
+_BATCH_KEYS, _BATCH_BYTES = 4096, 512 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +43,7 @@ def check_page_keys(page_keys: int | None) -> int | None:
     return page_keys
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _Shard:
     store: Participant
     whole_span: Span
@@ -71,7 +73,7 @@ class Pages:
     async def _open(cls, context: Context, query: Range, spans: Mapping[Participant, Span], level: str, page_keys: int | None) -> Self:
         """Without `page_keys` the pages grow, and with 0 there is only one. The query's limit is that of all pages, but only keeps them small."""
         pages = cls(context, query, spans, level, page_keys)
-        results = await pages._read(pages._shards)
+        results = await (pages._read_whole() if page_keys == 0 else pages._read_pages(pages._shards))
         pages.count, pages.cursor = sum(result.count for result in results.values()), cursor_after(results)
         pages.revision = pages._shards[0].revision if len(spans) == 1 else 0
         # Another member may serve a later page, and must have the first page's revision.
@@ -97,34 +99,51 @@ class Pages:
 
     async def __anext__(self) -> list[KeyValue]:
         # Refilling only the empty buffers would cost a round for each shard.
-        await self._read([shard for shard in self._shards if shard.unread_span and len(shard.buffer) < len(shard.last_page)])
+        await self._read_pages([shard for shard in self._shards if shard.unread_span and len(shard.buffer) < len(shard.last_page)])
         if not (page := self._take_page()):
             raise StopAsyncIteration
         return page
 
-    async def _read(self, shards: list[_Shard]) -> dict[Participant, RangeResult]:
-        bytes_max = ROUND_BYTES // max(len(shards), 1)
-        headers = "" if self._page_keys else page_header(bytes_max)
+    async def _read_whole(self) -> dict[Participant, RangeResult]:
+        """A shard with many keys is read again by itself. Continuing at its first revision could meet a compaction."""
+        results, shard_count = {}, len(self._shards)
+        if shard_count > 1:
+            limit = max(_BATCH_KEYS // shard_count, FIRST_PAGE_KEYS)
+            results = await self._read(dict.fromkeys(self._shards, limit), page_header(_BATCH_BYTES // shard_count), is_large=False)
+
+        incomplete = [shard for shard in self._shards if shard.unread_span]
+        for shard in incomplete:
+            shard.unread_span, shard.buffer, shard.revision = shard.whole_span, [], 0
+        return results | await self._read(dict.fromkeys(incomplete, 0), "", is_large=True)
+
+    async def _read_pages(self, shards: list[_Shard]) -> dict[Participant, RangeResult]:
+        if self._page_keys:
+            return await self._read(dict.fromkeys(shards, self._page_keys), "", is_large=self._page_keys > FIRST_PAGE_KEYS)
+
+        is_batch = len(shards) > 1 and not shards[0].revision
+        bytes_max = (_BATCH_BYTES if is_batch else ROUND_BYTES) // max(len(shards), 1)
+        limits = {shard: self._choose_limit(shard, bytes_max) for shard in shards}
+        return await self._read(limits, page_header(bytes_max), is_large=not is_batch)
+
+    async def _read(self, limits: Mapping[_Shard, int], headers: str, is_large: bool) -> dict[Participant, RangeResult]:
         # Shards mostly have the same first request.
         requests: dict[tuple[Span, int, int], Json] = {}
         calls = {}
-        for shard in shards:
-            assert shard.unread_span is not None
-            span, limit = shard.unread_span, self._choose_limit(shard, bytes_max)
+        for shard, limit in limits.items():
+            span = shard.unread_span
+            assert span is not None
             if (request := requests.get((span, limit, shard.revision))) is None:
                 query = replace(self._query, key=span.key, end=span.end or None, prefix=None, limit=limit, revision=shard.revision)
                 request = requests[span, limit, shard.revision] = query.encode()
             calls[shard.store] = call = shard.store.range_call(request, self._level, headers)
-            call.is_large = limit > FIRST_PAGE_KEYS
+            call.is_large = is_large
 
         results = await send_round(self._context, calls)
-        for shard in shards:
+        for shard in limits:
             self._accept(shard, results[shard.store])
         return results
 
     def _choose_limit(self, shard: _Shard, bytes_max: int) -> int:
-        if self._page_keys is not None:
-            return self._page_keys
         limit = next_page_keys(shard.last_page, bytes_max) if shard.last_page else FIRST_PAGE_KEYS
         return min(limit, max(self._query.limit - self._taken_count, 1)) if self._query.limit else limit
 
