@@ -412,8 +412,11 @@ def test_only_a_new_release_gets_a_history_and_no_retention_is_shortened(tmp_pat
     def history(config: str, *settings: str, stateful_sets: list[dict[str, Any]] | None = None) -> str | None:
         (tmp_path / "concur.toml").write_text(config)
         with contextlib.nullcontext([]) if stateful_sets is None else mock_kubernetes(stateful_sets, tmp_path) as flags:
-            [files] = render([*VARIANTS["plain"], *settings], f"--set-file=config={tmp_path}/concur.toml", *flags)["ConfigMap"]
-        return tomllib.loads(files["data"]["concur.toml"]).get("system", {}).get("history")
+            objects = render([*VARIANTS["plain"], *settings], f"--set-file=config={tmp_path}/concur.toml", *flags)
+        files = objects["ConfigMap"][0]["data"]
+        assert files["concur.toml"] == config, "the Pods of an earlier release read this file"
+        [name] = set(re.findall(r"--config=/etc/concur/config/([\w.-]+)", json.dumps(objects["StatefulSet"])))
+        return tomllib.loads(files[name]).get("system", {}).get("history")
 
     namespace = "[[namespace]]\nname = 'a'\nhistory = '7d'\n"
     for system in ["", "[system] # history = '1h'\nlead = ['a']\n", "system.share = 2\n", "system = { share = 2 }\n"]:

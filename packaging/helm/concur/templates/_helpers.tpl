@@ -54,6 +54,11 @@ to Kubernetes every release looks new, so a release with a retention of its own 
 {{- $config }}
 {{- end }}
 
+{{/* Pods of an earlier release may still read the ConfigMap, and would refuse the added key. So it is in a file of its own. */}}
+{{- define "concur.configPath" -}}
+/etc/concur/config/{{ empty (include "concur.addedHistory" .) | ternary "concur.toml" "with-history.toml" }}
+{{- end }}
+
 {{- define "concur.scheme" -}}
 {{ eq .Values.tls.mode "none" | ternary "http" "https" }}
 {{- end }}

@@ -52,7 +52,7 @@ spec:
             - sh
           args:
             - apply
-            - /etc/concur/config/concur.toml
+            - {{ include "concur.configPath" . }}
             - --yes
             - {{ $apply.waitTime | default "4min" | print "--wait-time=" | quote }}
             {{- /* `--reuse-values` keeps the consents, which must not cover a later edit. */}}

@@ -58,7 +58,7 @@ spec:
             - {{ $source.url | default $claimPath | quote }}
             - --out=/restore/{{ $i }}
             - --region=$(POD_REGION)
-            - --config=/etc/concur/config/concur.toml
+            - --config={{ include "concur.configPath" $ }}
             - --unless-started=/var/lib/concur/data
             {{- if $source.identitySecret }}
             - --identity=/etc/concur/age/identity
@@ -100,7 +100,7 @@ spec:
             - --name=$(POD_NAME)
             - --region=$(POD_REGION)
             - --data-dir=/var/lib/concur/data
-            - --config=/etc/concur/config/concur.toml
+            - --config={{ include "concur.configPath" . }}
             - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
             - --initial-cluster-state={{ empty .Values.bootstrap | ternary "existing" "new" }}
             - --listen-metrics-urls=http://0.0.0.0:2381
@@ -225,7 +225,8 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "concur.metadata" (list . "-config") }}
 data:
-  concur.toml: {{ include "concur.config" . | quote }}
+  concur.toml: {{ quote .Values.config }}
+  with-history.toml: {{ include "concur.config" . | quote }}
   new-cluster-until: {{ include "concur.newClusterUntil" . | quote }}
 ---
 apiVersion: policy/v1
