@@ -14,7 +14,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -26,7 +25,7 @@ sys.path += [str(HERE.parent), str(REPOSITORY / "tools/testkit")]
 from deployment import Deployment  # noqa: E402
 from drivers import CommandDriver, Driver, DriverFailed, LibraryDriver  # noqa: E402
 from feature_table import format_results, gap  # noqa: E402
-from meter import FAR_ROUND_TRIP_SECONDS, measure_far, measure_near  # noqa: E402
+from meter import BUSY, FAR_ROUND_TRIP_SECONDS, measure  # noqa: E402
 from rows import ROWS, Row, draw_sizes  # noqa: E402
 from settings import TIMEOUT_SECONDS, USER  # noqa: E402
 from tables import Json  # noqa: E402
@@ -38,8 +37,6 @@ from testkit import in_background  # noqa: E402
 COMMAND_ROUND_TRIPS = 3
 NODE_COUNT = 3
 ROWS_BY_FEATURE = {row.feature: row for row in ROWS}
-# The two sizes take turns at everything but the distant measurements, which mostly wait.
-BUSY = threading.Lock()
 
 
 class Bench(contextlib.ExitStack):
@@ -73,16 +70,14 @@ class Bench(contextlib.ExitStack):
             return self._costs[key]
 
         self.system = system
-        with contextlib.ExitStack() as stack:
-            with BUSY:
-                deployment = self.deployment(system)
-                for fixture in row.fixtures.split():
-                    deployment.require(fixture)
-                driver = self._create_driver(deployment, interface, feature, self.sizes.get(row.dimension, 0))
-                stack.callback(driver.close)
-                cost = measure_near(driver, deployment, row.is_repeated)
-                driver.prepare()
-            self._costs[key] = cost | measure_far(driver, deployment) if row.is_remote else cost
+        with BUSY:
+            deployment = self.deployment(system)
+            for fixture in row.fixtures.split():
+                deployment.require(fixture)
+
+        size = self.sizes.get(row.dimension, 0)
+        with contextlib.closing(self._create_driver(deployment, interface, feature, size)) as driver:
+            self._costs[key] = measure(driver, deployment, row, size)
         return self._costs[key]
 
     def _start_deployment(self, system: str) -> Deployment:
@@ -144,7 +139,7 @@ def measure_both_sizes(options: argparse.Namespace, go_driver: Path, failures: l
     rows = list(select_rows(options))
     small_sizes, large_sizes = draw_sizes(options.seed)
     large_rows = [(row, interface) for row, interface in rows if row.dimension and not options.small]
-    small_run = in_background(measure_rows, Bench(options, go_driver, small_sizes), rows, failures)
+    small_run = in_background(measure_rows, Bench(options, go_driver, small_sizes), [] if options.large else rows, failures)
     large_results = measure_rows(Bench(options, go_driver, large_sizes), large_rows, failures)
     small_results = small_run.result()
 
@@ -167,7 +162,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--registry", type=program, help="the program concur-under-test; without it, the rows of typed machines are left out")
     parser.add_argument("--only", nargs="+", default=["*"], metavar="FEATURE[/INTERFACE]", help="patterns such as 'keyspace-*' or '*/go'")
     parser.add_argument("--seed", type=int, default=1, help="varies the sizes")
-    parser.add_argument("--small", action="store_true", help="leave out the large inputs")
+    sizes = parser.add_mutually_exclusive_group()
+    sizes.add_argument("--small", action="store_true", help="use only the small inputs")
+    sizes.add_argument("--large", action="store_true", help="use only the large inputs")
     parser.add_argument("--out", type=Path, help="the file for the JSON report")
     options = parser.parse_args()
     if not any(select_rows(options)):
