@@ -20,9 +20,8 @@ from typing import Protocol
 from deployment import Deployment
 from settings import PASSWORD, TIMEOUT_SECONDS
 
-from testkit import in_background
-
 from commands import Command
+from testkit import in_background
 
 
 class DriverFailed(Exception):
