@@ -85,17 +85,21 @@ async fn only_a_name_that_the_cluster_never_had_keeps_the_history() {
     let node = ProtectedNode::start().await;
     let store = create_store(&node, "orders").await;
     create_store(&node, "former").await;
-    for (key, value) in [("ada", "ada 1"), ("ada", "ada 2"), ("color", "red"), ("color", "blue")] {
+    for (key, value) in [("ada", "ada 1"), ("ada", "ada 2"), ("color", "red"), ("color", "blue"), ("eve", "eve 1")] {
         store.put(key, value).await.unwrap();
     }
+    store.delete("eve").await.unwrap();
     let saved = history_of(&store).await;
     let manifest = node.admin.save_backup(&node.directory.join("monday"), &Default::default()).await.unwrap();
     assert_eq!(manifest.history_since_ms(Some("orders")), saved.oldest_ms);
 
-    // The backup has the versions of a key that is erased later.
+    // The backup has the versions of two keys that are erased later. One of them is only in its history.
     let mut erasure = EraseWithinOptions::new(Duration::from_secs(3600));
     erasure.namespace = Some("orders".into());
     let receipt = node.admin.erase_within("ada", "", &erasure).await.unwrap().id;
+    erasure.history_only = true;
+    let history_receipt = node.admin.erase_within("eve", "", &erasure).await.unwrap().id;
+    let erased = [ErasedKeys::new(receipt, "ada", ""), ErasedKeys::new(history_receipt, "eve", "")];
 
     let report = restore(&node, "orders", "copy").await;
     assert_eq!(report.restored[0].spec.settings.history_ms, Some(HISTORY_MS_MAX));
@@ -105,7 +109,7 @@ async fn only_a_name_that_the_cluster_never_had_keeps_the_history() {
     assert_eq!(copied.keys, saved.keys);
     assert_eq!(copied.revisions, saved.revisions);
 
-    let report = node.admin.repeat_erasures(&[ErasedKeys::new(receipt, "ada", "")], &RepetitionOptions::default()).await.unwrap();
+    let report = node.admin.repeat_erasures(&erased, &RepetitionOptions::default()).await.unwrap();
     assert!(report.open_receipts.is_empty(), "{report:?}");
     assert_eq!(values_of(&copy).await, ["red", "blue"]);
 

@@ -3,7 +3,7 @@
 //! Clients guard transactions and resume watches by revision, so a name must never show one revision with two contents. A restore
 //! therefore raises the revision and discards the history, unless no client can have used the name.
 
-use crate::{Directory, Environment, RestoreRequest, STORE_KIND, Seed, keyspace_of_shard};
+use crate::{AuditEvent, Directory, Environment, RestoreRequest, STORE_KIND, Seed, keyspace_of_shard};
 use concur_peers::SAFE_DEFAULTS_LEVEL;
 
 impl RestoreRequest {
@@ -28,6 +28,11 @@ impl Directory {
         // A shard's clients know it by its keyspace.
         let is_new_namespace = request.replaces.is_none() && keyspace_of_shard(&request.name).is_none();
 
-        is_requested && has_history && is_new_namespace && self.audit.entries_from(0).all(|entry| entry.namespace != request.name)
+        is_requested && has_history && is_new_namespace && !self.has_had_name(&request.name)
+    }
+
+    /// Other entries do not count, because a restore records the erasures that it will undo under its new name.
+    fn has_had_name(&self, name: &str) -> bool {
+        self.audit.entries_from(0).any(|entry| entry.namespace == name && matches!(entry.event, AuditEvent::NamespaceAdded { .. }))
     }
 }
