@@ -6,9 +6,12 @@ use crate::ClientError;
 use crate::access::auth_state::Grant;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How the tokens begin that other shards may accept: a user's, and an operator's.
 const SHAREABLE_PREFIXES: [&str; 2] = ["keyspace-", "signed-"];
+/// For how long other shards take a token. It expires where it is unused, and an expired one would make every shard log in by itself.
+const SHARING_TIME: Duration = Duration::from_secs(60);
 
 /// The result of the latest login at any shard of a keyspace.
 #[derive(Debug, Default)]
@@ -22,7 +25,10 @@ pub(crate) struct SharedToken {
 enum LatestLogin {
     #[default]
     Missing,
-    Shareable(String),
+    Shareable {
+        token: String,
+        issued_at: Instant,
+    },
     /// It has failed, or its token serves only one shard. So the shards need not wait for each other.
     Unshareable,
 }
@@ -58,20 +64,21 @@ impl SharedToken {
     }
 
     fn record(&self, result: &Result<Grant, ClientError>, refused: Option<&str>) {
-        let mut latest = self.lock();
-        match (result, &*latest) {
-            (Ok(Grant::Token(token)), _) if SHAREABLE_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) => {
-                *latest = LatestLogin::Shareable(token.clone());
+        match result {
+            Ok(Grant::Token(token)) if SHAREABLE_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) => {
+                *self.lock() = LatestLogin::Shareable { token: token.clone(), issued_at: Instant::now() };
             }
-            // Another shard has had more luck meanwhile.
-            (_, LatestLogin::Shareable(token)) if Some(token.as_str()) != refused => {}
-            _ => *latest = LatestLogin::Unshareable,
+            // Another shard's login has given a usable token meanwhile.
+            _ if self.token_other_than(refused).is_some() => {}
+            _ => *self.lock() = LatestLogin::Unshareable,
         }
     }
 
     fn token_other_than(&self, refused: Option<&str>) -> Option<Grant> {
         match &*self.lock() {
-            LatestLogin::Shareable(token) if Some(token.as_str()) != refused => Some(Grant::Token(token.clone())),
+            LatestLogin::Shareable { token, issued_at } if Some(token.as_str()) != refused && issued_at.elapsed() < SHARING_TIME => {
+                Some(Grant::Token(token.clone()))
+            }
             _ => None,
         }
     }
@@ -91,7 +98,6 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::task::JoinSet;
-    use tokio::time::Instant;
 
     const LOGIN_TIME: Duration = Duration::from_millis(200);
     const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -122,6 +128,9 @@ mod tests {
         let shared = Arc::default();
         assert_eq!(count_logins(&shared, None, "keyspace-1").await, 1);
         assert_eq!(count_logins(&shared, Some("keyspace-1"), "keyspace-2").await, 1);
+
+        tokio::time::sleep(SHARING_TIME).await;
+        assert_eq!(count_logins(&shared, Some("keyspace-1"), "keyspace-3").await, 1, "an old token may have expired");
     }
 
     #[tokio::test(start_paused = true)]
