@@ -205,6 +205,10 @@ impl Kv {
                 return Ok(CrossReply::ConditionFailed);
             }
             self.write_part(part, &guard.ttls, call);
+            if matches!(fence.state, FenceState::Importing(_)) {
+                // The copied keys existed before their puts, so no time may resolve to a revision of the copy.
+                self.store.timeline.restart_at(self.store.revision, self.store.timeline.origin.time_ms);
+            }
             fence = Fence { token, state: state.unwrap_or(fence.state) };
             self.cross.fence.insert((), &fence);
         }

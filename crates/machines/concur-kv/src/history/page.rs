@@ -18,6 +18,8 @@ use std::collections::BTreeSet;
 const PAGE_VERSIONS_MAX: usize = 4096;
 const PAGE_BYTES_MAX: usize = 2 << 20;
 const VISITED_KEYS_MAX: usize = 65_536;
+/// The group's thread reads these values from scattered places on the disk, and sends no heartbeats meanwhile.
+const UNCACHED_VALUES_MAX: usize = 512;
 
 type VersionId = (Revision, u64);
 
@@ -28,6 +30,7 @@ struct Selection<'a> {
     version_count: usize,
     size_bytes: usize,
     visited_count: usize,
+    uncached_count: usize,
     /// The key at which the next page begins, and its last version in this page.
     next: Option<(&'a [u8], Option<VersionId>)>,
 }
@@ -131,14 +134,14 @@ impl Kv {
 
             let mut selected = SelectedKey { key, base, changes: Vec::new(), has_erased_versions };
             if let Some(version) = base {
-                selection.count_version(key, version, query);
+                self.count_version(&mut selection, key, version, query);
             }
             for version in changes {
                 if selection.is_full(query) {
                     selection.next = Some((key, Some(last_id)));
                     break;
                 }
-                selection.count_version(key, version, query);
+                self.count_version(&mut selection, key, version, query);
                 selected.changes.push(version);
                 last_id = version.id();
             }
@@ -150,6 +153,14 @@ impl Kv {
             }
         }
         Ok(selection)
+    }
+
+    fn count_version(&self, selection: &mut Selection<'_>, key: &[u8], version: &Version, query: &HistoryQuery) {
+        selection.version_count += 1;
+        selection.size_bytes += KEY_OVERHEAD_BYTES + if query.keys_only { key.len() } else { version.record_bytes() };
+
+        let needs_value = !query.keys_only && !version.is_delete();
+        selection.uncached_count += usize::from(needs_value && self.store.values.cached_record(version).is_none());
     }
 
     /// Whether an erasure has removed, or will remove, the versions that tell a key's state at a revision.
@@ -198,12 +209,9 @@ fn without_value(key: Bytes, &Version { revision, create_revision, version, leas
 
 impl Selection<'_> {
     fn is_full(&self, query: &HistoryQuery) -> bool {
-        self.version_count.max(self.keys.len()) >= versions_max(query) || self.size_bytes >= PAGE_BYTES_MAX
-    }
-
-    fn count_version(&mut self, key: &[u8], version: &Version, query: &HistoryQuery) {
-        self.version_count += 1;
-        self.size_bytes += KEY_OVERHEAD_BYTES + if query.keys_only { key.len() } else { version.record_bytes() };
+        self.version_count.max(self.keys.len()) >= versions_max(query)
+            || self.size_bytes >= PAGE_BYTES_MAX
+            || self.uncached_count >= UNCACHED_VALUES_MAX
     }
 }
 

@@ -27,8 +27,8 @@ pub struct HistorySample {
     pub wall_ms: u64,
     /// Whether it is the leader, or the acting leader.
     pub is_leader: bool,
-    /// Whether its node needs the memory of this store's old versions.
-    pub is_memory_short: bool,
+    /// Whether its node needs the memory or the disk space of this store's old versions.
+    pub is_node_short: bool,
 }
 
 /// One member's schedule of compactions. A restart may lose it, which only delays them.
@@ -125,15 +125,15 @@ impl HistoryRetention {
         let is_below_period = timeline.oldest_ms > sample.wall_ms.saturating_sub(period_ms);
         self.has_yielded = (self.has_yielded || has_advanced) && is_below_period;
 
-        let may_be_short = sample.is_memory_short || is_quota_short(kv, kv.old_versions().bytes);
+        let may_be_short = sample.is_node_short || is_quota_short(kv, kv.old_versions().bytes);
         self.start_while_short = may_be_short.then(|| kv.history_start());
     }
 
-    /// The next step towards the floor, if space is short. Only a node knows its own memory, so a follower may ask for that reason.
+    /// The next step towards the floor, if space is short. Only a node knows its own memory and disk, so a follower may ask for that reason.
     fn yielded_revision(&mut self, kv: &Kv, period_ms: u64, sample: HistorySample) -> Option<Revision> {
         let start = self.start_while_short?;
         // A running compaction has not freed its space yet.
-        if sample.monotonic_ms < self.next_yield_at_ms || kv.is_compacting() || !(sample.is_leader || sample.is_memory_short) {
+        if sample.monotonic_ms < self.next_yield_at_ms || kv.is_compacting() || !(sample.is_leader || sample.is_node_short) {
             return None;
         }
         self.next_yield_at_ms = sample.monotonic_ms + YIELD_INTERVAL_MS;
@@ -145,7 +145,7 @@ impl HistoryRetention {
 
         // The store knows only the size of all old versions, so this takes its revisions to be equally large.
         let older_bytes = u128::from(kv.old_versions().bytes) * u128::from(older_count) / u128::from(total_count.max(older_count));
-        let is_short = sample.is_memory_short || is_quota_short(kv, older_bytes as u64);
+        let is_short = sample.is_node_short || is_quota_short(kv, older_bytes as u64);
         is_short.then(|| Revision(start.0.saturating_add_unsigned(older_count.div_ceil(YIELD_STEP_DIVISOR))))
     }
 }

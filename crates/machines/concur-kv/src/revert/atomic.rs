@@ -140,7 +140,7 @@ impl AtomicPlanner {
         let mut plan = AtomicPlan::default();
         for PlannedRun { store, run, transactions, kept_count } in runs {
             let transaction_reason = transactions[..kept_count].last().and_then(|transaction| reasons.get(transaction).copied());
-            if let Some(reason) = run.reason_to_keep().or(transaction_reason) {
+            if let Some(reason) = run.reason_to_keep().or(transaction_reason.filter(|_| !run.has_earlier_value())) {
                 plan.summary.add(reason, &run.key);
             }
 
@@ -229,11 +229,13 @@ fn keep_dependencies<'a>(runs: &mut [PlannedRun<'a>], reasons: &mut BTreeMap<Tra
     while let Some(transaction) = pending.pop() {
         for (run_index, position) in changes.remove(&transaction).unwrap_or_default() {
             let planned = &mut runs[run_index];
-            for &earlier in planned.transactions.iter().take(position).skip(planned.kept_count) {
-                reasons.entry(earlier).or_insert(RevertAction::KeepWithTransaction);
-                pending.push(earlier);
+            // To undo only the later changes of a key that somebody has repaired would bring a bad value back.
+            let kept_count = if planned.run.has_earlier_value() { planned.transactions.len() } else { position + 1 };
+            for &other in planned.transactions.iter().take(kept_count).skip(planned.kept_count) {
+                reasons.entry(other).or_insert(RevertAction::KeepWithTransaction);
+                pending.push(other);
             }
-            planned.kept_count = planned.kept_count.max(position + 1);
+            planned.kept_count = planned.kept_count.max(kept_count);
         }
     }
 }

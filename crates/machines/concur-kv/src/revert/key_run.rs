@@ -98,6 +98,11 @@ impl KeyRun {
         self.has_lease.then_some(RevertAction::KeepLeased)
     }
 
+    /// Whether the run has ended at the value that it started from.
+    pub(super) fn has_earlier_value(&self) -> bool {
+        self.changes.last().is_some_and(|last| last.value == self.base_value)
+    }
+
     /// The write that undoes all but the first `kept_count` changes; `None` if the key already has that value.
     pub(super) fn undo(&self, kept_count: usize) -> Option<KeyWrite> {
         let earlier_value = self.changes[..kept_count].last().map_or(&self.base_value, |change| &change.value);

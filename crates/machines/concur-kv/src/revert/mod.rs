@@ -8,7 +8,8 @@
 //! 1. A change is kept if a later change of its key is kept, so a key's undone changes are its latest.
 //! 2. A key is kept if it has had a lease, because a lock must not return without its owner.
 //! 3. A key is kept if an erasure has removed some of its versions, because its earlier state is unknown.
-//! 4. A transaction is undone wholly or not at all. It consists of one revision, or of one in each of several stores.
+//! 4. A transaction is undone wholly or not at all. It consists of one revision, or of one in each of several stores. If this keeps
+//!    a change of a key that already has its earlier value again, the later changes are kept too.
 //!
 //! [`PerKeyPlanner`] applies the first three, in bounded memory. [`AtomicPlanner`] applies all four. In this example, the transactions
 //! `T1` and `T2` are selected, and Ada's later write is not:

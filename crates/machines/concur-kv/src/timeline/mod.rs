@@ -154,12 +154,18 @@ impl Timeline {
 
     /// Starts again at a revision to which the store has skipped.
     pub(crate) fn skip_to(&mut self, revision: Revision) {
-        let (Some(header), Some(last_block)) = (&mut self.header, self.blocks.back()) else { return };
-        let time_ms = last_block.last_ms;
+        if let Some(time_ms) = self.newest_ms() {
+            self.restart_at(revision, time_ms);
+        }
+    }
+
+    /// Drops all entries, and starts again at the current revision. A timeline that has not started stays so.
+    pub(crate) fn restart_at(&mut self, revision: Revision, time_ms: u64) {
+        let Some(header) = &mut self.header else { return };
         header.start_revision = revision;
         self.is_header_dirty = true;
 
-        self.compact(revision);
+        self.compact(revision.next());
         self.push_entry(revision, time_ms, None);
     }
 

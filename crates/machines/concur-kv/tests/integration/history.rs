@@ -5,7 +5,7 @@ use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
 use bytes::Bytes;
 use concur_base::{ApplyContext, ApplyStep, Corrupt, Epoch, EpochContext, GroupId, ReplyNeeds, StateMachine, Wire};
-use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, Decision, Guard, StoreId, TxnId};
+use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, Decision, FenceState, Guard, StoreId, TxnId};
 use concur_kv::purge::{ErasureCommand, ErasureRequest, Selection, queued_revision};
 use concur_kv::*;
 use std::sync::Arc;
@@ -240,7 +240,9 @@ fn page_is_bounded_and_reads_only_its_own_values() {
     restart(&mut store, &engine);
 
     let first_page_changes = |key: &str| read_page(&store.0, &query(key, "")).unwrap().keys[0].changes.len();
-    assert_eq!(first_page_changes("hot"), 4096);
+    // These values are read from the disk.
+    assert_eq!(first_page_changes("hot"), 512);
+    assert_eq!(read_page(&store.0, &HistoryQuery { keys_only: true, ..query("hot", "") }).unwrap().keys[0].changes.len(), 4096);
     assert_eq!(first_page_changes("large"), 2);
     assert_eq!(read_pages(&store.0, &query("hot", "")).unwrap().keys[0].changes.len(), 5000);
 
@@ -248,6 +250,29 @@ fn page_is_bounded_and_reads_only_its_own_values() {
     assert_eq!(first_page_changes("small"), 1);
     assert_eq!(read_pages(&store.0, &HistoryQuery { keys_only: true, ..query("large", "") }).unwrap().keys[0].changes.len(), 5);
     assert!(*engine.scanned_bytes.lock().unwrap() < 100);
+}
+
+#[test]
+fn times_of_a_copy_begin_when_it_finishes() {
+    let mut store = store_with_timeline(None);
+    let engine = Arc::new(TestEngine::default());
+    send(&mut store, &Account::Node, CrossCommand::SetScope { scope: Some("new".into()) });
+    let mut advance = |token: u64, state: Option<FenceState>, part: Txn| {
+        let command = CrossCommand::AdvanceFence { expected: token - 1, token, state, part };
+        apply(&mut store.0, &command.encode(&Account::Node, STORE), START_MS + token * HOUR_MS);
+        restart(&mut store, &engine);
+    };
+
+    advance(1, Some(FenceState::Importing("old new".into())), Txn::default());
+    advance(2, None, txn_of(vec![Op::Put(put("a", "copied"))]));
+    advance(3, Some(FenceState::Imported("old new".into())), Txn::default());
+    let finish_ms = START_MS + 3 * HOUR_MS;
+    set_at(&mut store, finish_ms + MINUTE_MS, "a", "later");
+
+    for time_ms in [START_MS, finish_ms - 1] {
+        assert_eq!(value_at(&store, "a", time_ms), Err(HistoryError::TooOld { oldest_ms: finish_ms }));
+    }
+    assert_eq!(value_at(&store, "a", finish_ms), Ok(Some(bytes("copied"))));
 }
 
 #[test]

@@ -69,9 +69,9 @@ impl Cluster {
                 let is_leader = index == self.leader;
                 let monotonic_ms = (self.minute - *started_minute) * MINUTE_MS;
                 let sample =
-                    HistorySample { monotonic_ms, wall_ms, is_leader, is_memory_short: self.is_follower_short_of_memory && !is_leader };
+                    HistorySample { monotonic_ms, wall_ms, is_leader, is_node_short: self.is_follower_short_of_memory && !is_leader };
                 if let Some(revision) = retention.due_compaction(&self.kv, sample) {
-                    assert!(is_leader || sample.is_memory_short, "a follower has compacted");
+                    assert!(is_leader || sample.is_node_short, "a follower has compacted");
                     self.kv.execute(&Command::Compact { revision }, wall_ms);
                 }
             }
