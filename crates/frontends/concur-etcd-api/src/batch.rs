@@ -38,6 +38,8 @@ const CALL_METADATA_BYTES_MAX: usize = 32 << 10;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// A response of at most this size does not count, so that one large range displaces no vote.
 const EXEMPT_BYTES: usize = 4 << 10;
+/// The memory of a waiting call with such a response.
+const CALL_BYTES: usize = 2 * EXEMPT_BYTES;
 /// How long a call may outlast its own timeout. Its handler usually ends it first, with a more precise error.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(20);
 
@@ -76,7 +78,7 @@ impl BatchService {
         self.check_size(&requests, &calls, &headers)?;
 
         // No call starts unless all are valid.
-        let budget = Arc::new(BatchBudget::default());
+        let budget = Arc::new(BatchBudget::new(calls.len())?);
         let mut pending_calls = Vec::with_capacity(calls.len());
         for call in &calls {
             let request = &requests[call.request as usize];
@@ -179,13 +181,19 @@ impl EncodedRequest {
 }
 
 /// The memory of a batch's responses. They count as unread responses of the connection, because one slow call keeps all the others.
-#[derive(Default)]
 struct BatchBudget {
     used_bytes: AtomicUsize,
     charges: Mutex<Vec<ResponseCharge>>,
 }
 
 impl BatchBudget {
+    /// Charges the connection for each call's state and for a small response, before any call starts.
+    fn new(call_count: usize) -> Result<Self, Status> {
+        let charge = response_budget().unwrap_or_default().reserve(call_count * CALL_BYTES);
+        let charge = charge.ok_or_else(|| rejection_status(StoreRequestError::Busy))?;
+        Ok(Self { used_bytes: AtomicUsize::new(0), charges: Mutex::new(vec![charge]) })
+    }
+
     fn reserve(&self, bytes: usize) -> Result<(), Status> {
         if bytes <= EXEMPT_BYTES {
             return Ok(());
