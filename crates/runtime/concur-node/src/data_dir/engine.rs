@@ -11,7 +11,7 @@ use concur_store::engine::{EngineError, RedbEngine};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// The size of the engine's page cache, which is in addition to the operating system's.
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 2 << 20;
 /// A file up to this size is fully verified before the node starts, which takes a fraction of a second. A larger one is verified in the
 /// background.
 const EAGER_VERIFY_BYTES_MAX: u64 = 256 << 20;
