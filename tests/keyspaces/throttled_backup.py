@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 from cluster import Cluster, StartMode  # noqa: E402
-from testkit import Checks, wait_for  # noqa: E402
+from testkit import TIMEOUT_SECONDS, Checks, wait_for  # noqa: E402
 
 # A throttled node may lose a few leaderships. In a storm, each namespace has several elections.
 ELECTIONS_PER_NAMESPACE_MAX = 0.1
@@ -34,6 +34,15 @@ def read_metric(cluster: Cluster, name: str) -> dict[str, float]:
 
 def count_elections(cluster: Cluster) -> int:
     return round(sum(read_metric(cluster, "concur_leader_changes_total").values()))
+
+
+def are_tenants_asleep(cluster: Cluster) -> bool:
+    def count_messages() -> float:
+        return sum(count for namespace, count in read_metric(cluster, "concur_sent_messages_total").items() if namespace.startswith("tenant"))
+
+    earlier_count = count_messages()
+    time.sleep(5)
+    return count_messages() == earlier_count
 
 
 def check_backup(cluster: Cluster, options: argparse.Namespace, checks: Checks) -> None:
@@ -66,8 +75,10 @@ def main() -> None:
     with Cluster(options.concur, mode=StartMode.NODES, has_tls=True, root_password="secret") as cluster:
         cluster.start()
         with ThreadPoolExecutor(8) as executor:
-            list(executor.map(cluster.run, [f"namespace create tenant{number}" for number in range(1, options.namespaces)]))
+            creations = [f"namespace create tenant{number} --timeout {TIMEOUT_SECONDS}" for number in range(1, options.namespaces)]
+            list(executor.map(cluster.run, creations))
         wait_for("a healthy cluster", lambda: cluster.attempt("status").returncode == 0, interval_seconds=1)
+        wait_for("the namespaces to fall asleep", lambda: are_tenants_asleep(cluster))
 
         pids = [str(node.process.pid) for node in cluster.nodes.values()]
         command = [options.suites, "throttle", f"--percent={options.percent}", *pids]
