@@ -24,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) now: Time,
     pub(crate) wall_ms: u64,
-    /// The time for which sleep has stopped the protocol's clock.
+    /// The time for which sleep or starvation has stopped the protocol's clock.
     pub(crate) paused_for: Duration,
     /// The node is about to stop.
     pub(crate) is_stopping: bool,
@@ -146,6 +146,15 @@ impl Context {
         match self.read_lease() {
             Some(length) if !self.settings.is_replaying_log => length + length / 4,
             _ => Duration::ZERO,
+        }
+    }
+
+    /// Lets a step advance the protocol's clock by at most one heartbeat interval, while the process regularly pauses for longer.
+    /// Its peers' heartbeats may be waiting behind those pauses, and elections would only lengthen them.
+    pub(crate) fn exclude_starvation(&mut self, since_last_step: Duration) {
+        let heartbeat = self.settings.config.heartbeat;
+        if self.process_pause > heartbeat {
+            self.paused_for += since_last_step.saturating_sub(heartbeat);
         }
     }
 

@@ -116,7 +116,7 @@ impl Sleep {
     pub(crate) fn record_message(&mut self, from: ReplicaId, cx: &Context) {
         match self.state {
             State::Starting => self.must_wake = true,
-            State::Asleep { since } => self.must_wake |= cx.now.since(since) > cx.settings.config.election,
+            State::Asleep { since } => self.must_wake |= cx.now.since(since) > cx.settings.config.election + cx.pause_allowance(),
             _ if !self.responsive_members.contains(from) => self.active_at = cx.now,
             _ => {}
         }
@@ -140,7 +140,7 @@ impl Sleep {
         let (config, members) = (&cx.settings.config, self.participants(cx));
         send(self.sleeping_members.intersection(members), SleepMessage::Awake { is_response: false }, cx, out);
         if let State::Proposing { since, .. } = self.state {
-            self.must_wake |= cx.now.since(since) > config.election / 2;
+            self.must_wake |= cx.now.since(since) > config.election / 2 + cx.pause_allowance();
         }
 
         let (Some(position), Some(mut idle_time)) = (&self.position, cx.settings.sleep_after) else { return };

@@ -22,7 +22,7 @@ impl<M: StateMachine> Replica<M> {
     /// Accounts for the time since the last step of a paused replica.
     pub(super) fn pass_paused_time(&mut self, elapsed: Duration) {
         self.sleep.pause_clock(elapsed, &mut self.cx);
-        if elapsed > self.cx.settings.config.election * 2 {
+        if elapsed > self.cx.settings.config.election * 2 + self.cx.pause_allowance() {
             // The process has missed its housekeeping, so its driver has heard nobody either.
             self.sleep.awaits_wake = true;
         } else if self.sleep.is_asleep() {

@@ -44,6 +44,7 @@ mod scripted_protocol;
 mod scripted_replica;
 mod session_limits;
 mod sleep;
+mod starvation;
 mod sum_machine;
 mod terms;
 mod test_cluster;
