@@ -78,7 +78,7 @@ impl Admin {
         self.apply_plan(&plan, &ApplyOptions { wait_time: time_left, ..options.clone() }).await
     }
 
-    /// Like [`apply`](Self::apply), for a plan that somebody has reviewed. It plans again before each step, and makes only the changes that
+    /// Like [`apply`](Self::apply), for a plan that somebody has reviewed. It plans again as it proceeds, and makes only the changes that
     /// `plan` shows. The steps are not atomic: after an error, a new plan has those that remain.
     ///
     /// # Errors

@@ -48,7 +48,7 @@ pub(crate) struct ClusterCheck {
     requires_tls: bool,
     identity: Arc<Mutex<Option<ClusterIdentity>>>,
     /// Whether no other cluster may take its place.
-    is_pinned: bool,
+    is_pinned: Arc<AtomicBool>,
     /// For each endpoint that has responded, whether a link to it was [indirect](Link::is_indirect).
     indirect_endpoints: Arc<Mutex<BTreeMap<String, bool>>>,
     /// Whether the last advertised address was reached through an endpoint. The next one then gets no head start.
@@ -96,7 +96,7 @@ impl ClusterCheck {
             local_name: options.local_member().map(|member| member.name().to_owned()),
             timeout: options.attempt_time_max,
             identity: Arc::default(),
-            is_pinned: false,
+            is_pinned: Arc::default(),
             indirect_endpoints: Arc::default(),
             needs_detours: Arc::default(),
             spread_warning: SpreadWarning::default(),
@@ -121,16 +121,21 @@ impl ClusterCheck {
         Arc::new(Self { usage: Usage::Data, ..self.clone() })
     }
 
-    /// The cluster of the latest connection.
+    /// A check with its own connections, which can be [pinned](Self::pin) without pinning this one.
     #[cfg(feature = "admin")]
-    pub(crate) fn identity(&self) -> Option<ClusterIdentity> {
-        lock(&self.identity).clone()
+    pub(crate) fn fork(&self) -> Arc<Self> {
+        let identity = Arc::new(Mutex::new(lock(&self.identity).clone()));
+        let is_pinned = Arc::new(AtomicBool::new(self.is_pinned.load(Ordering::Relaxed)));
+        Arc::new(Self { identity, is_pinned, connections: Arc::default(), ..self.clone() })
     }
 
-    /// A check that admits only the present cluster, even after a restore.
+    /// Admits only the cluster of the latest connection from now on, even after a restore, and returns it. `origin` learns of it too.
     #[cfg(feature = "admin")]
-    pub(crate) fn pinned(&self) -> Arc<Self> {
-        Arc::new(Self { identity: Arc::new(self.identity().into()), is_pinned: true, connections: Arc::default(), ..self.clone() })
+    pub(crate) fn pin(&self, origin: &Self) -> Option<ClusterIdentity> {
+        self.is_pinned.store(true, Ordering::Relaxed);
+        let identity = lock(&self.identity).clone()?;
+        *lock(&origin.identity) = Some(identity.clone());
+        Some(identity)
     }
 
     /// The same check, with new connections: they show the present state of the nodes, and no other client's requests delay them.
@@ -252,7 +257,7 @@ impl ClusterCheck {
     async fn verify(&self, dialer: &LinkDialer, link: &Link) -> io::Result<()> {
         let Some(shown) = &link.cluster else { return Ok(()) };
         let known = lock(&self.identity).get_or_insert_with(|| shown.clone()).clone();
-        if known.is_same_cluster(shown) || (!self.is_pinned && self.is_replaced(dialer, &known, shown).await) {
+        if known.is_same_cluster(shown) || (!self.is_pinned.load(Ordering::Relaxed) && self.is_replaced(dialer, &known, shown).await) {
             *lock(&self.identity) = Some(shown.clone());
             return Ok(());
         }

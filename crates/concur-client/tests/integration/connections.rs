@@ -82,6 +82,7 @@ async fn protected_commands_log_in_once_and_overlap_their_requests() {
 
     check_get(&proxy).await;
     check_status_and_diff(&proxy).await;
+    check_snapshot(&proxy).await;
     check_apply(&proxy, 11).await;
     check_backup(&proxy, 12).await;
     node.stop().await;
@@ -123,6 +124,16 @@ async fn check_apply(proxy: &CountingProxy, creation_count: usize) {
     let creations = traffic.requests.iter().skip_while(|request| *request != CREATE).take_while(|request| *request == CREATE);
     assert_eq!(creations.count(), creation_count, "one listing serves all creations: {traffic:?}");
     assert_eq!(traffic.count(LOGIN), 1);
+    assert_eq!(traffic.connection_counts(), [1]);
+}
+
+async fn check_snapshot(proxy: &CountingProxy) {
+    let directory = tempfile::tempdir().unwrap();
+    operator(proxy).save_snapshot(directory.path().join("snapshot"), &Default::default()).await.unwrap();
+
+    let traffic = proxy.take_traffic();
+    assert_eq!(traffic.connection_counts(), [1]);
+    assert_eq!(traffic.count(LOGIN), 1);
 }
 
 async fn check_backup(proxy: &CountingProxy, namespace_count: usize) {
@@ -133,9 +144,8 @@ async fn check_backup(proxy: &CountingProxy, namespace_count: usize) {
     assert_eq!(manifest.namespaces.len(), namespace_count);
     assert!(manifest.namespaces.is_sorted_by_key(|entry| &entry.name));
 
-    // The first connection only shows the cluster's identity.
     let traffic = proxy.take_traffic();
-    assert_eq!(traffic.connection_counts(), [2]);
+    assert_eq!(traffic.connection_counts(), [1]);
     assert_eq!(traffic.count(LOGIN), 1);
     assert_eq!(traffic.count(CONFIRM), namespace_count);
 }

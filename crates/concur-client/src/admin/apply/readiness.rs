@@ -62,7 +62,8 @@ impl Admin {
 
     async fn check_readiness(&self, desired: &System, is_patient: bool) -> Result<Readiness> {
         // Unlike a listing, this fails at once and with its cause if no node listens.
-        Box::pin(self.connector.pinned()).await?;
+        let mut search = self.connector.search();
+        Box::pin(search.next_responding()).await.ok_or_else(|| self.connector.search_error(&search))?;
 
         let view = self.list_all_namespaces().await?;
         if let Some(outage) = view.directory_outage() {

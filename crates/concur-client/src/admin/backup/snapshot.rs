@@ -8,7 +8,7 @@ pub(in crate::admin) mod transfer;
 
 pub use transfer::{SavedSnapshot, SnapshotFormat};
 
-use crate::admin::connection::connector::Purpose;
+use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::directory_session::DirectorySession;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
@@ -72,8 +72,8 @@ impl Admin {
             backup_id: None,
         };
         let SentSnapshot { saved, confirmation } = source::save_from_any_member(&transfer, *allow_stale).await?;
-        confirmation.send().await;
-        self.report_omissions(options, &saved.endpoint).await;
+        let member = confirmation.connector.clone();
+        tokio::join!(confirmation.send(), self.report_omissions(options, member));
         if saved.is_disputed && !allow_stale {
             return Err(Error::failed("the snapshot is saved, but has a disputed state, which may be wrong; --allow-stale accepts that"));
         }
@@ -81,14 +81,12 @@ impl Admin {
     }
 
     /// Names the namespaces that the file lacks, and a residency rule that it cannot store. A server that cannot list them does not fail the call.
-    async fn report_omissions(&self, options: &SnapshotOptions, endpoint: &str) {
+    async fn report_omissions(&self, options: &SnapshotOptions, member: Connector) {
         let list = async {
             // The user may be a tenant, whose credentials must stay at the members.
-            let scope = if options.namespace.is_empty() { Scope::Primary } else { Scope::of(&options.namespace) };
-            let connector = self.connector.preferring(std::iter::once(endpoint.to_owned()));
-            let is_anonymous = connector.options.login.is_none() && connector.options.token.is_empty();
-            let connector = if is_anonymous { connector } else { connector.within(scope, Purpose::Root) };
-            DirectorySession::open(&connector).await?.list().await
+            let is_anonymous = member.options.login.is_none() && member.options.token.is_empty();
+            let connector = if is_anonymous { member.within(Scope::Cluster, Purpose::Operator) } else { member };
+            DirectorySession::of(connector)?.list().await
         };
         let Ok(Ok(view)) =
             tokio::time::timeout(self.connector.timeout().min(self.connector.check.distance.stretch(LISTING_TIMEOUT)), list).await

@@ -173,7 +173,7 @@ impl Connector {
     }
 
     /// This connector with the connections that a client of its scope uses.
-    fn with_client_connections(&self) -> Self {
+    pub(super) fn with_client_connections(&self) -> Self {
         let check = if self.scope == Scope::Cluster { self.check.clone() } else { self.check.for_data() };
         Self { check, ..self.clone() }
     }
@@ -194,12 +194,11 @@ impl Connector {
     /// This connector, confined to the cluster of the first endpoint that responds, and that cluster's identity.
     pub(crate) async fn pinned(&self) -> Result<(Self, Option<ClusterIdentity>)> {
         // Only a new connection shows the present identity.
-        let searcher = self.with_own_connections();
+        let searcher = Self { check: self.check.fork(), ..self.clone() };
         let mut search = searcher.search();
         let node = search.next_responding().await.ok_or_else(|| self.search_error(&search))?;
-        let check = self.check.pinned();
-        let identity = check.identity();
-        Ok((Self { check, ..self.starting_at(&node.endpoint, &[]) }, identity))
+        let identity = searcher.check.pin(&self.check);
+        Ok((searcher.starting_at(&node.endpoint, &[]), identity))
     }
 
     /// A client of this scope, which shares the token.
@@ -207,7 +206,7 @@ impl Connector {
         let mut options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
         let listed_addresses = lock(&self.listed_addresses).clone();
         options.endpoints.extend(listed_addresses.into_iter().filter(|address| !self.options.endpoints.contains(address)));
-        Ok(Client::open_in(self.scope.clone(), self.with_client_connections().check, options, self.auth_state()?)?)
+        Ok(Client::open_in(self.scope.clone(), self.check.clone(), options, self.auth_state()?)?)
     }
 
     /// Connects to a node of the scope, and logs in.

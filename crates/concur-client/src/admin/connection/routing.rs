@@ -84,7 +84,7 @@ impl Admin {
     pub fn keep_alive_etcd(&self, connection: &Connection, id: LeaseId) -> Result<KeepAlive> {
         let mut connector = self.connector.within(connection.connector.scope.clone(), Purpose::Data).following(connection);
         connector.options.prefer_nearest = false;
-        Ok(KeepAlive::through_etcd_api(Store::of(connector.open_client()?), id))
+        Ok(KeepAlive::through_etcd_api(Store::of(connector.with_client_connections().open_client()?), id))
     }
 
     /// Only a node that hosts both the primary namespace and a protected one can verify the latter's `root`.

@@ -8,13 +8,13 @@ use crate::admin::error::Result;
 use concur_proto::concur::admin::v1::{ConfirmBackupRequest, admin_client::AdminClient};
 
 pub(crate) struct Confirmation {
-    connector: Connector,
+    /// It begins at the member, and has the token with which the snapshot was saved.
+    pub(super) connector: Connector,
     /// `None` if the server awaits no confirmation.
     request: Option<ConfirmBackupRequest>,
 }
 
 impl Confirmation {
-    /// `connector` has the token with which the snapshot was saved.
     pub(super) fn new(transfer: &Transfer<'_>, connector: &Connector, saved: &SavedSnapshot) -> Self {
         let region = if let Destination::Region(region) = transfer.destination { region.into() } else { String::new() };
         let request = saved.origin.namespace.clone().map(|(namespace, id)| ConfirmBackupRequest {
