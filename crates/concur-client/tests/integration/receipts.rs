@@ -664,12 +664,13 @@ async fn backup_makes_a_new_cut_after_an_urgent_erasure() {
         path.extension().is_some_and(|extension| extension == "snapshot") || entries.any(|entry| has_snapshot(&entry.path()))
     }
 
-    let (cluster, admin, _) = start_with_keys(&[]).await;
+    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
     let mut options = EraseWithinOptions::new(Duration::ZERO);
     options.namespace = create_shards(&admin, "shop", 1).await.pop();
+    keyspace_at(&endpoint, "shop").put("large", vec![1; 1_200_000]).await.unwrap();
     let root = TempDir::new("receipts");
 
-    // The backup rests after its cut, because it saves `default` before the shard.
+    // The backup rests after its cut, because it saves the small `default` before the large shard.
     let backup_options = Default::default();
     let mut backup = Box::pin(admin.save_backup(root.join("monday"), &backup_options));
     std::future::poll_fn(|context| {

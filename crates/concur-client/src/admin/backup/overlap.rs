@@ -24,7 +24,8 @@ pub(super) fn small_namespaces(reports: &StatusResponse) -> BTreeSet<String> {
 
 /// Returns the snapshots that were saved, by their namespaces.
 pub(super) async fn save_together(transfers: Vec<Transfer<'_>>) -> BTreeMap<String, SentSnapshot> {
-    let mut waiting = transfers.into_iter();
+    // A transfer that exceeded its limit would be sent and logged twice.
+    let mut waiting = transfers.into_iter().filter(|transfer| transfer.bytes_max >= SMALL_BYTES_MAX);
     let mut running = FuturesUnordered::new();
     let mut snapshots = BTreeMap::new();
     let mut has_failed = false;
