@@ -83,7 +83,7 @@ impl<'a> StoreHistories<'a> {
         for (name, history) in yielded.iter().take(YIELDED_LINES_MAX) {
             let (retained, period) = (format_age(history.retained_ms), format_period(history.period_ms));
             text += &format!(
-                "  {name} has only {retained} of its {period}, because its history has yielded to writes; raise the quota to keep more\n"
+                "  {name} has only {retained} of its {period}, because its history has yielded to writes; give it more quota or disk space\n"
             );
         }
         if yielded.len() > YIELDED_LINES_MAX {

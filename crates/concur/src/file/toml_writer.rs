@@ -216,6 +216,7 @@ const LONG_DURATION: Duration = Duration::from_mins(15);
 /// Formats a duration in a readable unit, or in nanoseconds if that unit would lose precision.
 fn format_duration(duration: &Duration) -> String {
     let formatted = match u64::try_from(duration.as_millis()) {
+        _ if duration.is_zero() => "0 s".into(),
         Ok(period_ms) if *duration >= LONG_DURATION => concur_directory::format_period(period_ms),
         _ => duration_to_string(*duration),
     };

@@ -52,6 +52,7 @@ pub use concur_directory::finding;
 pub use concur_directory::{
     Directory, OperatorRole, Placement, RegionRule, RestoreGap, RestoreGapKind, RootHash, Seed, Survival, restored_revision,
 };
+pub use concur_store::free_bytes_in;
 pub use config::{ConfigureNode, GroupOptions, IneffectiveSetting, NodeConfig, NodeListing, NodeMember};
 pub use data_dir::lineage::record_forced_recovery;
 #[cfg(feature = "serve")]

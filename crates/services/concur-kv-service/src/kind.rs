@@ -2,7 +2,8 @@
 
 use crate::auth_cache::TOKEN_TTL;
 use crate::handle::StoreHandle;
-use crate::history_keeper::{HistoryKeeper, HistoryMemory};
+use crate::history_budget::HistoryBudget;
+use crate::history_keeper::HistoryKeeper;
 use crate::loader::background_loader;
 use crate::lock_ttl::lock_ttl_min_s;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
@@ -41,13 +42,13 @@ impl Default for StoreOptions {
 /// The store's replica is instantiated here, so it is compiled once, with this crate's optimisation level.
 #[inline(never)]
 pub fn store_kinds(options: StoreOptions) -> Kinds {
-    let history_memory = HistoryMemory::for_quota(options.quota_bytes);
-    Kinds::new("store", StoreKind { options, history_memory })
+    let history_budget = HistoryBudget::for_quota(options.quota_bytes);
+    Kinds::new("store", StoreKind { options, history_budget })
 }
 
 struct StoreKind {
     options: StoreOptions,
-    history_memory: Arc<HistoryMemory>,
+    history_budget: Arc<HistoryBudget>,
 }
 
 impl Kind for StoreKind {
@@ -114,7 +115,7 @@ impl Kind for StoreKind {
             watch_requests,
             serving_state,
             watch_hub,
-            history_keeper: HistoryKeeper::new(retention, self.history_memory.clone(), kv),
+            history_keeper: HistoryKeeper::new(retention, self.history_budget.add_share(), state_file.clone(), kv),
             quota_bytes,
             state_file,
             last_alive_ms,

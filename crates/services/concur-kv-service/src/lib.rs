@@ -13,6 +13,7 @@ pub mod auth;
 mod auth_cache;
 pub mod erasure;
 mod handle;
+mod history_budget;
 mod history_keeper;
 mod kind;
 mod lease_expiry;
