@@ -69,6 +69,20 @@ async fn printed_command_undoes_a_deletion_but_no_later_write() {
 }
 
 #[test]
+fn revert_fails_if_it_undoes_none_of_the_selected_changes() {
+    let cluster = cluster("revert", 1).with_args(&SHORT_TIMEOUTS).start_all();
+    let cli = cluster.cli();
+    cli.retry("put app/a good");
+    let before = cli.json("put other good")["revision"].clone();
+    cli.command("txn").args(["--then", "put app/a bad", "--then", "put other bad"]).assert_success();
+
+    let revert = format!("revert app/ --to {before} --yes");
+    assert_eq!(cli.command(&revert).output().unwrap().status.code(), Some(1), "the transaction exceeds the prefix");
+    assert_eq!(cli.json(&format!("{revert} --per-key"))["restored"], 1);
+    assert!(cli.run(&revert).starts_with("nothing was changed"), "undoing the repair would restore the bad value");
+}
+
+#[test]
 fn destructive_commands_ask_at_a_terminal_and_need_yes_in_a_script() {
     let cluster = cluster("mistakes", 1).with_args(&SHORT_TIMEOUTS).start_all();
     let cli = cluster.cli();

@@ -4,7 +4,7 @@ use crate::{SHORT_TIMEOUTS, cluster};
 use concur_testkit::CommandExt;
 use serde_json::{Value, json};
 
-const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; history k; get k --at 2; revert k --to 2 --dry-run
+const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; history k; get k --at 3; revert k --to 3 --dry-run
     compact; defrag; alarm list; alarm disarm
     lease grant 600 --id a; lease list; lease timetolive a; lease keep-alive a --once; lease revoke a; lock list
     usage; requests --top call --for 10ms

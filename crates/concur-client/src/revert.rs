@@ -7,8 +7,12 @@ pub(crate) mod shard;
 use crate::keyspace::router::refused;
 use crate::{ClientError, Keyspace, Store};
 use concur_kv::revert::{AtomicPlan, RevertSummary};
-use concur_kv_api::HistoryFilter;
+use concur_kv_api::{HistoryFilter, HistoryPoint};
 use shard::{Shard, Target};
+use std::time::{Duration, SystemTime};
+
+/// How far a time from a member's clock may be ahead of this machine's. A later one has the wrong zone or date.
+const CLOCK_LEAD_MAX: Duration = Duration::from_mins(1);
 
 /// What a revert would write and keep. Nothing is changed until it is [applied](Self::apply).
 ///
@@ -86,7 +90,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] if the filter lacks `since` or has an empty prefix, or if the writes exceed 4,096 keys or 1.5 MiB. Any
+    /// [`ClientError::Refused`] if the filter lacks a past `since` or has an empty prefix, or if the writes exceed 4,096 keys or 1.5 MiB. Any
     /// error of [`HistoryPages::next`](crate::kv::HistoryPages::next).
     pub async fn plan_revert(&self, filter: HistoryFilter) -> Result<RevertPlan, ClientError> {
         RevertPlan::atomic(Target::Store(self.clone()), filter).await
@@ -128,8 +132,11 @@ async fn open_shards(target: &Target, filter: &HistoryFilter) -> Result<Vec<Shar
     if filter.key.is_empty() {
         return Err(refused(r#"the key or the prefix is empty; to revert all keys, pass the range from "\0" to "\0""#));
     }
-    if filter.since.is_none() {
-        return Err(refused("a revert needs the point to which it returns; set the filter's `since`"));
+    match filter.since {
+        None => Err(refused("a revert needs the point to which it returns; set the filter's `since`")),
+        Some(HistoryPoint::Time(time)) if time > SystemTime::now() + CLOCK_LEAD_MAX => {
+            Err(refused("the time to revert to is in the future; check its date and its zone"))
+        }
+        Some(_) => target.open_shards(filter).await,
     }
-    target.open_shards(filter).await
 }

@@ -1,13 +1,13 @@
 //! `concur history`, and what the commands on the history share.
 
 use crate::connection::{ConnectArgs, block_on};
-use crate::data::point::{format_time, parse_point};
+use crate::data::point::{PointArg, format_time, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs};
 use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
 use crate::terminal::output::{Format, OutputArgs, Table, escape_bytes, insert_bytes, or_dash};
 use bytes::Bytes;
 use clap::Args;
-use concur_client::kv::{Author, HistoryError, HistoryFilter, HistoryPoint};
+use concur_client::kv::{Author, HistoryError, HistoryFilter};
 use concur_client::{Change, ClientError, Keyspace, Store, admin};
 use concur_kv_api::backend::{self, Backend};
 use serde_json::{Map, Value, json};
@@ -24,7 +24,7 @@ pub(crate) struct HistoryArgs {
     keys: KeyRangeArgs,
     /// List only the changes after this time [default: all that are retained]
     #[arg(long, value_parser = parse_point, value_name = "TIME")]
-    since: Option<HistoryPoint>,
+    since: Option<PointArg>,
     #[command(flatten)]
     filter_args: FilterArgs,
     /// Number of the latest changes to print; 0 prints all. The summary of the authors always counts all
@@ -43,7 +43,7 @@ pub(crate) struct HistoryArgs {
 pub(crate) struct FilterArgs {
     /// Select only the changes up to this time
     #[arg(long, value_parser = parse_point, value_name = "TIME")]
-    until: Option<HistoryPoint>,
+    until: Option<PointArg>,
     /// Select only the changes of this author, as `concur history` prints it
     #[arg(long, value_parser = parse_author, value_name = "AUTHOR")]
     by: Option<Author>,
@@ -79,7 +79,7 @@ impl HistoryArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
-            let filter = self.filter_args.to_filter(&key, &range_end, self.since.clone());
+            let filter = self.filter_args.to_filter(&key, &range_end, self.since.as_ref())?;
             let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
 
             let mut report = Report::new(self.data_args.keyspace.is_some(), self.limit);
@@ -110,12 +110,12 @@ impl HistoryArgs {
 }
 
 impl FilterArgs {
-    pub(crate) fn to_filter(&self, key: &[u8], range_end: &[u8], since: Option<HistoryPoint>) -> HistoryFilter {
+    pub(crate) fn to_filter(&self, key: &[u8], range_end: &[u8], since: Option<&PointArg>) -> CliResult<HistoryFilter> {
         let mut filter = HistoryFilter::range(key, range_end);
-        filter.since = since;
-        filter.until.clone_from(&self.until);
+        filter.since = since.map(PointArg::point).transpose()?;
+        filter.until = self.until.as_ref().map(PointArg::point).transpose()?;
         filter.author.clone_from(&self.by);
-        filter
+        Ok(filter)
     }
 }
 
@@ -123,7 +123,7 @@ impl NativeTarget {
     pub(crate) async fn open(data_args: &DataArgs, connect_args: &ConnectArgs) -> CliResult<Self> {
         match data_args.keyspace(connect_args)? {
             Some(keyspace) => Ok(Self::Keyspace(keyspace)),
-            None => Ok(Self::Store(data_args.namespace_args.store(connect_args).await?.native_store().await?)),
+            None => Ok(Self::Store(data_args.namespace_args.native_store(connect_args).await?)),
         }
     }
 

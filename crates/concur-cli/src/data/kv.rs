@@ -3,7 +3,7 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::history::NativeTarget;
 use crate::data::lease::parse_ttl;
-use crate::data::point::{describe_point, format_point, parse_point};
+use crate::data::point::{PointArg, describe_point, format_point, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use crate::data::undelete::undo_note;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -37,7 +37,7 @@ pub(crate) struct GetArgs {
     revision: i64,
     /// Read at a past time: 14:02, 20m (ago), RFC 3339, a revision or a cursor. A time across shards needs `--level eventual`
     #[arg(long, value_parser = parse_point, conflicts_with_all = ["revision", "atomic"], value_name = "TIME")]
-    at: Option<HistoryPoint>,
+    at: Option<PointArg>,
     /// Lock the shards of a keyspace's range at once, which saves two rounds if its keys keep changing
     #[arg(long, requires = "keyspace", conflicts_with_all = ["level", "revision"])]
     atomic: bool,
@@ -68,21 +68,24 @@ impl GetArgs {
             let (revision, limit) = (Revision(self.revision), self.limit);
             let (keys_only, count_only) = (self.keys_only, self.count_only);
             let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
-            let (response, stamp) = self.read(request).await?;
+            let at = self.at.as_ref().map(PointArg::point).transpose()?;
+            let (response, stamp) = match &at {
+                Some(point) => (self.read_at(request, point.clone()).await?, None),
+                None => self.read(request).await?,
+            };
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
-                let absence =
-                    self.at.as_ref().map_or("does not exist".into(), |point| format!("did not exist at {}", describe_point(point)));
+                let absence = at.as_ref().map_or("does not exist".into(), |point| format!("did not exist at {}", describe_point(point)));
                 return Err(Failure::new(ExitStatus::Failure, format!("key {} {absence}", self.keys.display_key())));
             }
             if self.value_only {
                 print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1)?;
             } else {
-                self.print(&response, stamp.as_ref())?;
+                self.print(&response, stamp.as_ref(), at.as_ref())?;
             }
             if response.more && !self.count_only {
                 self.output.note_limit("keys");
             }
-            if let Some(point @ HistoryPoint::Time(_)) = &self.at
+            if let Some(point @ HistoryPoint::Time(_)) = &at
                 && matches!(self.output.format, Format::Table | Format::Wide)
             {
                 print_message(MessageKind::Note, &format!("as of {}", describe_point(point)));
@@ -99,9 +102,6 @@ impl GetArgs {
     }
 
     async fn read(&self, request: RangeQuery) -> CliResult<(RangeAnswer, Option<Stamp>)> {
-        if let Some(point) = &self.at {
-            return Ok((self.read_at(request, point.clone()).await?, None));
-        }
         if (self.atomic || !self.keys.is_single_key())
             && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
         {
@@ -119,14 +119,14 @@ impl GetArgs {
         Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
     }
 
-    fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
+    fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>, at: Option<&HistoryPoint>) -> CliResult {
         let mut value = json!({
             "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
             "count": response.count,
             "more": response.more,
             "stamp": stamp.map(Stamp::to_json),
         });
-        if let Some(point) = &self.at {
+        if let Some(point) = at {
             value["at"] = format_point(point).into();
         }
         self.output.print(&value, |is_wide| {

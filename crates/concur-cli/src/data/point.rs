@@ -1,5 +1,6 @@
 //! Parses the points in a store's history that `--at`, `--since`, `--to` and `--until` take, and prints times.
 
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur_client::kv::{HistoryPoint, Revision};
 use std::time::SystemTime;
 use time::format_description::well_known::Rfc3339;
@@ -10,9 +11,23 @@ const EXPECTED_POINT: &str = "expected a time such as 14:02, 20m (ago) or 2027-0
 /// The offset from UTC that a time zone has at an instant.
 type Zone = fn(OffsetDateTime) -> UtcOffset;
 
+/// The value of a flag that names a point. A time of day that today lacks is reported only when the command runs, so that the clock
+/// does not decide whether a command line parses.
+#[derive(Debug, Clone)]
+pub(crate) struct PointArg(Result<HistoryPoint, String>);
+
+impl PointArg {
+    pub(crate) fn point(&self) -> CliResult<HistoryPoint> {
+        self.0.clone().map_err(|reason| Failure::new(ExitStatus::UsageError, reason))
+    }
+}
+
 /// Parses a time in RFC 3339, a local time of today, a duration ago, a revision or a cursor.
-pub(crate) fn parse_point(text: &str) -> Result<HistoryPoint, String> {
-    parse_point_in(text, OffsetDateTime::now_utc(), local_offset)
+pub(crate) fn parse_point(text: &str) -> Result<PointArg, String> {
+    match parse_point_in(text, OffsetDateTime::now_utc(), local_offset) {
+        Err(reason) if parse_time_of_day(text).is_some() => Ok(PointArg(Err(format!("{text}: {reason}")))),
+        result => result.map(|point| PointArg(Ok(point))),
+    }
 }
 
 /// A point as the flags accept it.
@@ -99,7 +114,9 @@ fn today_at(time_of_day: Time, now: OffsetDateTime, zone: Zone) -> Result<Offset
     let mut instants = offsets.into_iter().map(|offset| wall_time.assume_offset(offset)).filter(|time| zone(*time) == time.offset());
     match (instants.next(), instants.next()) {
         (Some(time), None) if time <= now => Ok(time),
-        (Some(_), None) => Err(format!("it is only {}; for an earlier day, write the date in that form", format_in(now, zone))),
+        (Some(_), None) => {
+            Err(format!("that time is still to come today; for an earlier day, write it like the present time, {}", format_in(now, zone)))
+        }
         _ => Err(format!("the clocks skip or repeat that time today; write it with its offset, like {}", format_in(now, zone))),
     }
 }
@@ -146,6 +163,12 @@ mod tests {
         for text in ["", "0", "-1", "15:01", "02:30", "24:00", "2027-10-31", "1969-12-31T00:00:00Z", "99999999d", "a=", "ago"] {
             assert!(parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn every_time_of_day_parses_whatever_the_clock_shows() {
+        assert!(parse_point("00:00").is_ok());
+        assert!(parse_point("23:59:59").is_ok());
     }
 
     #[test]

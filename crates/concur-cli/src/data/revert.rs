@@ -2,10 +2,10 @@
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::history::{FilterArgs, NativeTarget};
-use crate::data::point::{describe_point, format_point, parse_point};
+use crate::data::point::{PointArg, describe_point, format_point, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs};
 use crate::terminal::confirmation::confirm_at_terminal;
-use crate::terminal::exit::{CliResult, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes};
 use clap::Args;
 use concur_base::helpers::{pluralise, prefix_end};
@@ -39,7 +39,7 @@ pub(crate) struct RevertArgs {
     keys: KeyRangeArgs,
     /// Undo the changes after this time
     #[arg(long, value_parser = parse_point, value_name = "TIME")]
-    to: HistoryPoint,
+    to: PointArg,
     #[command(flatten)]
     filter_args: FilterArgs,
     /// Treat each key by itself: without a limit on their number, but not atomically, and it may split transactions
@@ -65,23 +65,28 @@ impl RevertArgs {
         if range_end.is_empty() && key.ends_with(b"/") {
             range_end = prefix_end(&key).into();
         }
-        let filter = self.filter_args.to_filter(&key, &range_end, Some(self.to.clone()));
+        let filter = self.filter_args.to_filter(&key, &range_end, Some(&self.to))?;
+        let to = self.to.point()?;
 
         block_on(async {
             let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
             let plan = self.plan(&target, filter).await?;
             if self.dry_run || plan.summary().write_count() == 0 {
-                return self.print(plan.summary());
+                self.report(&to, plan.summary())?;
+                if range_end.is_empty() && plan.summary().actions().next().is_none() {
+                    print_message(MessageKind::Note, "this names a single key; for all keys that begin with it, pass --prefix");
+                }
+                return Ok(());
             }
 
             if !self.yes {
                 print_message(MessageKind::Note, actions_table(plan.summary(), false).trim_end());
                 let keys = pluralise(plan.summary().write_count() as usize, "key");
                 // The connections must stay alive while a person reads the plan.
-                let consequence = format!("This undoes the changes of {keys} in {} after {}", self.subject(), describe_point(&self.to));
+                let consequence = format!("This undoes the changes of {keys} in {} after {}", self.subject(), describe_point(&to));
                 tokio::task::spawn_blocking(move || confirm_at_terminal(&consequence)).await.expect("the question does not panic")?;
             }
-            self.print(&target.diagnose(plan.apply().await).await?)
+            self.report(&to, &target.diagnose(plan.apply().await).await?)
         })
     }
 
@@ -99,8 +104,15 @@ impl RevertArgs {
         self.data_args.keyspace.as_deref().or(self.data_args.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace")
     }
 
-    fn print(&self, summary: &RevertSummary) -> CliResult {
-        let mut value = json!({ "to": format_point(&self.to), "dry_run": self.dry_run });
+    /// A script must not take a revert for done that has undone nothing, unless others have replaced all the selected changes.
+    fn report(&self, to: &HistoryPoint, summary: &RevertSummary) -> CliResult {
+        self.print(to, summary)?;
+        let is_blocked = summary.write_count() == 0 && summary.actions().any(|action| action != RevertAction::KeepWrittenSince);
+        if is_blocked && !self.dry_run { Err(Failure::without_message(ExitStatus::Failure)) } else { Ok(()) }
+    }
+
+    fn print(&self, to: &HistoryPoint, summary: &RevertSummary) -> CliResult {
+        let mut value = json!({ "to": format_point(to), "dry_run": self.dry_run });
         let mut examples = Vec::new();
         for (action, name, _) in ACTIONS {
             value[name] = summary.count(action).into();
@@ -108,11 +120,11 @@ impl RevertArgs {
         }
         value["examples"] = examples.into();
 
-        self.output.print(&value, |is_wide| self.headline(summary) + &actions_table(summary, is_wide))
+        self.output.print(&value, |is_wide| self.headline(to, summary) + &actions_table(summary, is_wide))
     }
 
-    fn headline(&self, summary: &RevertSummary) -> String {
-        let point = describe_point(&self.to);
+    fn headline(&self, to: &HistoryPoint, summary: &RevertSummary) -> String {
+        let point = describe_point(to);
         let keys = pluralise(summary.write_count() as usize, "key");
         if summary.actions().next().is_none() {
             format!("nothing was changed: no selected change after {point} is left to undo\n")

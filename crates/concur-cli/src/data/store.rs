@@ -11,7 +11,7 @@ use concur_base::Level;
 use concur_base::helpers::prefix_end;
 use concur_client::admin::{ResponseMetadata, StoreClient};
 use concur_client::kv::KeyValue;
-use concur_client::{ClientError, Keyspace, admin};
+use concur_client::{ClientError, Keyspace, Store, admin};
 use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
 
@@ -118,6 +118,15 @@ impl NamespaceArgs {
         match &self.namespace {
             Some(namespace) => Ok(connect_args.admin()?.store(namespace).await?.into()),
             None => Ok(connect_args.connect(None).await?.into()),
+        }
+    }
+
+    /// The namespace through the native API, for the calls that etcd lacks.
+    pub(crate) async fn native_store(&self, connect_args: &ConnectArgs) -> CliResult<Store> {
+        let admin = connect_args.admin()?;
+        match &self.namespace {
+            Some(namespace) => Ok(admin.store(namespace).await?),
+            None => Ok(admin.primary_store().await?),
         }
     }
 }

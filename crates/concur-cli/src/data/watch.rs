@@ -55,7 +55,7 @@ impl WatchArgs {
                 return self.watch_keyspace(&keyspace, watch).await;
             }
             if self.authors || self.data_args.namespace_args.namespace.is_some() {
-                let store = self.data_args.namespace_args.store(&self.connect_args).await?.native_store().await?;
+                let store = self.data_args.namespace_args.native_store(&self.connect_args).await?;
                 let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
                 let next_event = async || Ok(vec![store.client().diagnose(next_change(&mut watcher).await).await?]);
                 return self.print_events(next_event).await;

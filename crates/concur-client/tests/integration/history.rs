@@ -4,7 +4,7 @@ use crate::keyspace_logins::{PASSWORD, ProtectedNode};
 use bytes::Bytes;
 use concur_client::kv::{Author, HistoryError, HistoryFilter, Put, RangeQuery, Revision, Txn};
 use concur_client::{Change, ClientError, KeyValueStore, Keyspace, Level, Login, Options, RevertAction, Watch};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 async fn list(store: &impl KeyValueStore, filter: HistoryFilter) -> Result<Vec<Change>, ClientError> {
     let mut pages = store.history(filter);
@@ -51,7 +51,10 @@ async fn store_lists_reads_and_reverts_more_keys_than_a_transaction_holds() {
     assert_eq!(store.get("app/new").at(before).await.unwrap(), None);
     assert_eq!(store.get("app/new").at(SystemTime::now()).await.unwrap().unwrap().value, "bad");
 
-    for filter in [damage.clone(), HistoryFilter::prefix("").since(before), HistoryFilter::prefix("app/0000")] {
+    let one_key = HistoryFilter::key("app/new");
+    let reversed = one_key.clone().since(before.next()).until(before);
+    let future = one_key.clone().since(SystemTime::now() + Duration::from_hours(1));
+    for filter in [damage.clone(), HistoryFilter::prefix("").since(before), one_key, reversed, future] {
         assert!(matches!(store.plan_revert(filter.clone()).await, Err(ClientError::Refused(_))), "{filter:?}");
     }
     let plan = store.plan_revert_per_key(damage).await.unwrap();

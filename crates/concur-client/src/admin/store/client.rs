@@ -1,10 +1,12 @@
 //! [`StoreClient`] reads, writes and compacts one store, through the native API or etcd's.
 
 use crate::admin::connection::Connection;
+use crate::admin::connection::connector::Purpose;
 use crate::admin::connection::response_metadata::ResponseMetadata;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::health::alarms::{UNEXPECTED_RESPONSE, read_alarms};
+use crate::connection::scope::Scope;
 use crate::{ClientError, ReadOptions, Store, Undeleted};
 use bytes::Bytes;
 use concur_base::{Level, ReadToken};
@@ -151,16 +153,25 @@ impl StoreClient {
         }
     }
 
-    /// The native client of the same store, for the calls that etcd lacks.
-    ///
-    /// # Errors
-    ///
-    /// Fails against etcd.
-    pub async fn native_store(&self) -> Result<Store> {
+    async fn native_store(&self) -> Result<Store> {
         match &self.transport {
             Transport::Etcd(connection) => open_native_store(connection).await,
             Transport::Native(store) => Ok(store.clone()),
         }
+    }
+}
+
+impl Admin {
+    /// Like [`store`](Self::store), for the primary namespace, whatever its name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member responds, if the login fails, or against etcd.
+    pub async fn primary_store(&self) -> Result<Store> {
+        // The search opens the connections that the client will use.
+        let mut connector = self.connector.within(Scope::Primary, Purpose::Data);
+        connector.check = connector.check.for_data();
+        open_native_store(&connector.connect().await.map_err(Error::not_found_as_failure)?).await
     }
 }
 
@@ -195,6 +206,7 @@ async fn open_native_store(connection: &Connection) -> Result<Store> {
     let Some(namespace) = connection.namespace_name().await else {
         return Err(Error::failed("this server names no primary namespace; use a node's client port and --namespace"));
     };
-    let admin = Admin::new(connection.connector.as_ref().clone());
-    admin.store(&namespace).await
+    // The connection's server and token spare a second search and login.
+    let connector = connection.connector.within(Scope::of(&namespace), Purpose::Data).following(connection);
+    Ok(Store::of(connector.open_client()?))
 }

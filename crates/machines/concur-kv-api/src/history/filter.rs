@@ -85,6 +85,14 @@ impl HistoryFilter {
         Self { author: Some(author), ..self }
     }
 
+    fn is_reversed(&self) -> bool {
+        match (&self.since, &self.until) {
+            (Some(HistoryPoint::Time(since)), Some(HistoryPoint::Time(until))) => since > until,
+            (Some(HistoryPoint::Revision(since)), Some(HistoryPoint::Revision(until))) => since > until,
+            _ => false,
+        }
+    }
+
     fn of(RangeQuery { key, range_end, .. }: RangeQuery) -> Self {
         Self { key, range_end, since: None, until: None, author: None }
     }
@@ -139,8 +147,12 @@ fn last_revision(cursor: &WatchCursor, shard: &str) -> Option<Revision> {
 ///
 /// # Errors
 ///
-/// [`ClientError::Refused`] if a point does not apply to these shards, or an error of the keyspace's routes.
+/// [`ClientError::Refused`] if the points are reversed or do not apply to these shards, or an error of the keyspace's routes.
 pub async fn shard_queries(backend: &dyn Backend, filter: &HistoryFilter) -> Result<Vec<(String, HistoryQuery)>, ClientError> {
+    if filter.is_reversed() {
+        return Err(ClientError::Refused("the selection ends before it starts; check the order of its two points".into()));
+    }
+
     // Keys cannot be empty, so the smallest is a single zero byte.
     let starts_at_first_key = filter.key.is_empty() && !filter.range_end.is_empty();
     let key = if starts_at_first_key { Bytes::from_static(&[0]) } else { filter.key.clone() };
