@@ -27,6 +27,9 @@ const revisionInfoHeader = "concur-optional-revision-info"
 // The versions that one round of requests returns, and the least that it asks of a shard.
 const roundVersions, pageVersionsMin = 4096, 256
 
+// clockLeadMax is how far the nodes' clocks may be ahead of this one.
+const clockLeadMax = time.Minute
+
 // A RevisionInfo says when and by whom a revision was written. It is zero below feature level 9.
 type RevisionInfo struct {
 	Time       time.Time
@@ -199,6 +202,11 @@ func openHistory(ctx context.Context, period Period, op clientv3.Op, isChangedOn
 	isReversed := !period.Until.IsZero() && period.Since.After(period.Until)
 	if isReversed || precedesEpoch(period.Since) || precedesEpoch(period.Until) {
 		return nil, rejectf(codes.InvalidArgument, "concur: the period is %v, but its times must be in order, and not before 1970", period)
+	}
+
+	// A store would answer for a future time with its present keys.
+	if time.Until(period.Since) > clockLeadMax {
+		return nil, rejectf(codes.InvalidArgument, "concur: the time %v is in the future; check its date and its zone", period.Since)
 	}
 
 	readers, err := source(ctx, spanOf(op))

@@ -64,6 +64,7 @@ func TestHistoryHasTheChangesOfAPeriod(t *testing.T) {
 	}
 	expectMessage(t, errorOf(concur.GetAt(ctx, store, since, "p/", all, clientv3.WithLimit(1))), "only the options")
 	expectMessage(t, errorOf(concur.GetAt(ctx, store, time.Time{}, "p/a")), "is zero")
+	expectMessage(t, errorOf(concur.GetAt(ctx, store, until.Add(time.Hour), "p/a")), "in the future")
 
 	check(t, errorOf(concur.Erase(ctx, store, concur.Erasure{Key: "p/b", HistoryOnly: true})))
 	check(t, errorOf(concur.GetAt(ctx, store, until, "p/a")))

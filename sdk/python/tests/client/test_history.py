@@ -80,7 +80,12 @@ def test_invalid_times_are_not_sent(store, node):
         store.get_at(datetime(1969, 1, 1, tzinfo=UTC), "k")
     with pytest.raises(ValueError, match="after until"):
         store.history("k", since=time, until=time - timedelta(seconds=1))
+    future = time + timedelta(hours=1)
+    for read in (lambda: store.get_at(future, "k"), lambda: store.history("k", since=future)):
+        with pytest.raises(ValueError, match="in the future"):
+            read()
     assert not node.times(b"concur/history")
+    assert not list(store.history("never-written", until=future))
 
 
 def test_keyspace_events_name_their_transaction_and_a_time_needs_per_shard(writer, node, connect):

@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Self
 
 from .errors import Compacted
@@ -15,6 +15,8 @@ from .status import Code, Json
 
 # The versions that one round of requests returns, and the least that it asks of a shard.
 _ROUND_VERSIONS, _PAGE_VERSIONS_MIN = 4096, 256
+# How far the nodes' clocks may be ahead of this one.
+_CLOCK_LEAD_SECONDS_MAX = 60
 
 
 class History[E: Event]:
@@ -36,7 +38,7 @@ class History[E: Event]:
     ) -> Self:
         fields: Json = {"changed_only": True, "keys_only": keys_only}
         if since is not None:
-            fields["from"] = _encode_time("since", since)
+            fields["from"] = _encode_past_time("since", since)
         if until is not None:
             fields["to"] = _encode_time("until", until)
         if since and until and since.timestamp() > until.timestamp():
@@ -74,7 +76,7 @@ class History[E: Event]:
 
 async def read_at(context: Context, spans: Mapping[Participant, Span], time: datetime, keys_only: bool) -> RangeResult:
     """Returns the keys at a time. Each store resolves it by its own timeline."""
-    bound = _encode_time("time", time)
+    bound = _encode_past_time("time", time)
     reader = _PageReader(context, spans, {"from": bound, "to": bound, "keys_only": keys_only})
     items, revision = [], 0
     while not reader.is_done:
@@ -108,6 +110,14 @@ class _PageReader:
         pages = await send_round(self._context, calls)
         self._requests = {store: self._requests[store] | {"cursor": page["cursor"]} for store, page in pages.items() if page.get("cursor")}
         return pages
+
+
+def _encode_past_time(name: str, time: datetime) -> Json:
+    """A store would answer for a future time with its present keys."""
+    bound = _encode_time(name, time)
+    if time.timestamp() > datetime.now(UTC).timestamp() + _CLOCK_LEAD_SECONDS_MAX:
+        raise ValueError(f"{name} is {time}, which is in the future; check its date and its zone")
+    return bound
 
 
 def _encode_time(name: str, time: datetime) -> Json:
