@@ -78,6 +78,7 @@ fn revert_fails_if_it_undoes_none_of_the_selected_changes() {
 
     let revert = format!("revert app/ --to {before} --yes");
     assert_eq!(cli.command(&revert).output().unwrap().status.code(), Some(1), "the transaction exceeds the prefix");
+    assert_eq!(cli.json("history app/")["count"], 2, "a key that ends in a slash is a prefix");
     assert_eq!(cli.json(&format!("{revert} --per-key"))["restored"], 1);
     assert!(cli.run(&revert).starts_with("nothing was changed"), "undoing the repair would restore the bad value");
 }

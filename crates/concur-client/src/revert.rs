@@ -7,12 +7,8 @@ pub(crate) mod shard;
 use crate::keyspace::router::refused;
 use crate::{ClientError, Keyspace, Store};
 use concur_kv::revert::{AtomicPlan, RevertSummary};
-use concur_kv_api::{HistoryFilter, HistoryPoint};
+use concur_kv_api::HistoryFilter;
 use shard::{Shard, Target};
-use std::time::{Duration, SystemTime};
-
-/// How far a time from a member's clock may be ahead of this machine's. A later one has the wrong zone or date.
-const CLOCK_LEAD_MAX: Duration = Duration::from_mins(1);
 
 /// What a revert would write and keep. Nothing is changed until it is [applied](Self::apply).
 ///
@@ -132,11 +128,8 @@ async fn open_shards(target: &Target, filter: &HistoryFilter) -> Result<Vec<Shar
     if filter.key.is_empty() {
         return Err(refused(r#"the key or the prefix is empty; to revert all keys, pass the range from "\0" to "\0""#));
     }
-    match filter.since {
-        None => Err(refused("a revert needs the point to which it returns; set the filter's `since`")),
-        Some(HistoryPoint::Time(time)) if time > SystemTime::now() + CLOCK_LEAD_MAX => {
-            Err(refused("the time to revert to is in the future; check its date and its zone"))
-        }
-        Some(_) => target.open_shards(filter).await,
+    if filter.since.is_none() {
+        return Err(refused("a revert needs the point to which it returns; set the filter's `since`"));
     }
+    target.open_shards(filter).await
 }

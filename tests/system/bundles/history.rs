@@ -87,6 +87,7 @@ async fn overwrites_are_traced_and_reverted_beside_a_bank_and_an_erasure() {
     assert_eq!(keys_by("deployer"), Some(Value::from(SETTING_COUNT)), "{history}");
     assert_eq!(keys_by("operator:root"), Some(Value::from(1)), "{history}");
 
+    root("revert shop/ --to 1h --by root --keyspace shop --yes").assert_fails_with(3, &["deployer, teller, operator:root"]);
     let revert = "revert shop/ --to 1h --by deployer --keyspace shop";
     root(revert).assert_fails_with(64, &["nothing was changed", "--yes"]);
     let summary = root(&format!("{revert} --yes")).json_output();

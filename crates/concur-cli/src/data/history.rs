@@ -3,21 +3,26 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::point::{PointArg, format_time, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs};
-use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Format, OutputArgs, Table, escape_bytes, insert_bytes, or_dash};
 use bytes::Bytes;
 use clap::Args;
+use concur_base::helpers::prefix_end;
 use concur_client::kv::{Author, HistoryError, HistoryFilter};
 use concur_client::{Change, ClientError, Keyspace, Store, admin};
 use concur_kv_api::backend::{self, Backend};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+/// The number of authors that an error lists.
+const NAMED_AUTHORS_MAX: usize = 20;
+
 /// List who changed a key or a range of keys, and when
 ///
-/// A TIME is a local time of today (14:02), a duration ago (20m), a time in RFC 3339, a revision or a cursor.
+/// A KEY that ends in `/` is a prefix. A TIME is a local time of today (14:02), a duration ago (20m), a time in RFC 3339, a revision or
+/// a cursor.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
     #[command(flatten)]
@@ -80,6 +85,7 @@ impl HistoryArgs {
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
             let filter = self.filter_args.to_filter(&key, &range_end, self.since.as_ref())?;
+            let is_range = !filter.range_end.is_empty();
             let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
 
             let mut report = Report::new(self.data_args.keyspace.is_some(), self.limit);
@@ -90,7 +96,7 @@ impl HistoryArgs {
             report.keep_latest();
 
             let start_time = pages.start_time().map(format_time);
-            self.output.print(&report.to_json(start_time.as_deref()), |is_wide| report.to_text(!self.keys.is_single_key(), is_wide))?;
+            self.output.print(&report.to_json(start_time.as_deref()), |is_wide| report.to_text(is_range, is_wide))?;
             self.print_notes(&report, start_time.as_deref());
             Ok(())
         })
@@ -110,8 +116,12 @@ impl HistoryArgs {
 }
 
 impl FilterArgs {
+    /// A single key that ends in `/` is taken for a prefix.
     pub(crate) fn to_filter(&self, key: &[u8], range_end: &[u8], since: Option<&PointArg>) -> CliResult<HistoryFilter> {
         let mut filter = HistoryFilter::range(key, range_end);
+        if range_end.is_empty() && key.ends_with(b"/") {
+            filter.range_end = prefix_end(key).into();
+        }
         filter.since = since.map(PointArg::point).transpose()?;
         filter.until = self.until.as_ref().map(PointArg::point).transpose()?;
         filter.author.clone_from(&self.by);
@@ -132,6 +142,24 @@ impl NativeTarget {
             Self::Store(store) => store,
             Self::Keyspace(keyspace) => keyspace,
         }
+    }
+
+    /// Fails if a filter names an author who has none of its changes, which is probably a misspelling.
+    pub(crate) async fn check_author(&self, mut filter: HistoryFilter) -> CliResult {
+        let Some(author) = filter.author.take() else { return Ok(()) };
+        let mut authors = BTreeSet::new();
+        let mut pages = backend::history(self.backend(), filter);
+        while let Some(changes) = self.diagnose(pages.next().await).await? {
+            authors.extend(changes.into_iter().map(|change| change.author));
+            if authors.contains(&author) {
+                return Ok(());
+            }
+        }
+
+        let names = Vec::from_iter(authors.iter().take(NAMED_AUTHORS_MAX).map(author_cell)).join(", ");
+        let others = if names.is_empty() { "nor has anybody else".to_owned() } else { format!("but these authors have: {names}") };
+        let message = format!("nothing was changed: {} has not changed these keys in that period, {others}", author_cell(&author));
+        Err(Failure::new(ExitStatus::InvalidInput, message))
     }
 
     /// Gives the error of a call its exit code, and says where the history begins if a time is too old.

@@ -74,7 +74,9 @@ impl GetArgs {
                 None => self.read(request).await?,
             };
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
-                let absence = at.as_ref().map_or("does not exist".into(), |point| format!("did not exist at {}", describe_point(point)));
+                let absence = at
+                    .as_ref()
+                    .map_or("does not exist".into(), |point| format!("did not exist at {}, or is erased", describe_point(point)));
                 return Err(Failure::new(ExitStatus::Failure, format!("key {} {absence}", self.keys.display_key())));
             }
             if self.value_only {

@@ -8,14 +8,14 @@ use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes};
 use clap::Args;
-use concur_base::helpers::{pluralise, prefix_end};
+use concur_base::helpers::pluralise;
 use concur_client::kv::{HistoryFilter, HistoryPoint};
 use concur_client::{RevertAction, RevertPlan, RevertSummary};
 use serde_json::{Map, Value, json};
 
 /// Each action, with its name in JSON and its description.
 const ACTIONS: [(RevertAction, &str, &str); 7] = [
-    (RevertAction::Restore, "restored", "restore the earlier value"),
+    (RevertAction::Restore, "restored", "restore an earlier value"),
     (RevertAction::Delete, "deleted", "delete: did not exist then"),
     (RevertAction::KeepWrittenSince, "written_since", "keep: written since"),
     (RevertAction::KeepLeased, "leased", "keep: has or had a lease"),
@@ -61,22 +61,21 @@ pub(crate) struct RevertArgs {
 
 impl RevertArgs {
     pub(crate) fn run(self) -> CliResult {
-        let (key, mut range_end) = self.keys.to_explicit_range()?;
-        if range_end.is_empty() && key.ends_with(b"/") {
-            range_end = prefix_end(&key).into();
-        }
+        let (key, range_end) = self.keys.to_explicit_range()?;
         let filter = self.filter_args.to_filter(&key, &range_end, Some(&self.to))?;
         let to = self.to.point()?;
 
         block_on(async {
             let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
-            let plan = self.plan(&target, filter).await?;
-            if self.dry_run || plan.summary().write_count() == 0 {
-                self.report(&to, plan.summary())?;
-                if range_end.is_empty() && plan.summary().actions().next().is_none() {
+            let plan = self.plan(&target, filter.clone()).await?;
+            if plan.summary().actions().next().is_none() {
+                if filter.range_end.is_empty() {
                     print_message(MessageKind::Note, "this names a single key; for all keys that begin with it, pass --prefix");
                 }
-                return Ok(());
+                target.check_author(filter).await?;
+            }
+            if self.dry_run || plan.summary().write_count() == 0 {
+                return self.report(&to, plan.summary());
             }
 
             if !self.yes {
@@ -131,9 +130,9 @@ impl RevertArgs {
         } else if summary.write_count() == 0 {
             format!("nothing was changed: the selected changes after {point} are kept\n")
         } else if self.dry_run {
-            format!("dry run; nothing was changed\nit would revert {keys} to {point}\n")
+            format!("dry run; nothing was changed\nit would revert {keys}, undoing changes after {point}\n")
         } else {
-            format!("reverted {keys} to {point}\n")
+            format!("reverted {keys}, undoing changes after {point}\n")
         }
     }
 }
@@ -156,5 +155,13 @@ fn actions_table(summary: &RevertSummary, is_wide: bool) -> String {
         let examples = Vec::from_iter(summary.examples(action).take(examples_max).map(|key| escape_bytes(key)));
         table.add_row([summary.count(action).to_string(), description.into(), examples.join(" ")]);
     }
-    table.render()
+
+    let mut text = table.render();
+    if summary.count(RevertAction::KeepWiderTransaction) + summary.count(RevertAction::KeepWithTransaction) > 0 {
+        if summary.write_count() > 0 {
+            text += "A key may be in two rows: it then returns only as far as its last kept change.\n";
+        }
+        text += "--per-key ignores transactions, and so may split them.\n";
+    }
+    text
 }

@@ -46,8 +46,11 @@ impl UndeleteArgs {
 
 /// Says how to undo a deletion. It never shows a password.
 pub(crate) fn undo_note(keys: &KeyRangeArgs, data_args: &DataArgs, connect_args: &ConnectArgs, revision: Revision) -> String {
+    if revision == Revision(0) && data_args.keyspace.is_some() {
+        return "to undo: run `concur revert` on the same keys, with a time just before this deletion as --to".into();
+    }
     if revision == Revision(0) {
-        return "there is no undo command: a per-key namespace and a keyspace's range have no common revision".into();
+        return "there is no undo command: a per-key namespace keeps no history".into();
     }
 
     let mut words: Vec<OsString> = vec!["--revision".into(), revision.to_string().into()];

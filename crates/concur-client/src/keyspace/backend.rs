@@ -1,6 +1,6 @@
 //! Carries out the calls that a [`Keyspace`] shares with the other kinds of store.
 
-use super::router::{name_shard, split, try_join_all};
+use super::router::{name_shard, split, try_join_history};
 use super::{Keyspace, txn, watcher};
 use crate::transaction::function::put_with_ttl;
 use crate::transaction::view::Source;
@@ -63,7 +63,7 @@ impl Backend for Keyspace {
             let read = |(store, (shard, query)): (Store, (String, HistoryQuery))| async move {
                 store.run_history(query).await.map_err(|error| name_shard(&shard, error))
             };
-            try_join_all(stores.into_iter().zip(queries).map(read).collect()).await
+            try_join_history(stores.into_iter().zip(queries).map(read).collect()).await
         })
     }
 }

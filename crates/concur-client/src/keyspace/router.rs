@@ -18,8 +18,8 @@ use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
 use concur_base::Remedy;
 use concur_directory::PRIMARY_ALIAS;
-use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
+use concur_kv::{HistoryError, KvError};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::v1::MemberLocation;
 use std::collections::BTreeMap;
@@ -273,6 +273,28 @@ pub(crate) fn name_shard(shard: &str, error: ClientError) -> ClientError {
     if let ClientError::NotDone(_) = error { ClientError::NotDone(failure_in(format!("shard {shard}"), &error)) } else { error }
 }
 
+/// Like [`try_join_all`], for reads of the history. If a time is too old, the error names the shard whose history begins last, so
+/// that its time suits all of them.
+pub(crate) async fn try_join_history<T: Send + 'static>(
+    calls: Vec<impl Future<Output = Result<T, ClientError>> + Send + 'static>,
+) -> Result<Vec<T>, ClientError> {
+    let deferring_calls = calls.into_iter().map(|call| async move {
+        match call.await {
+            Err(error) if history_start_ms(&error).is_none() => Err(error),
+            result => Ok(result),
+        }
+    });
+    let results = try_join_all(deferring_calls.collect()).await?;
+    match results.iter().filter_map(|result| result.as_ref().err()).max_by_key(|error| history_start_ms(error)) {
+        Some(error) => Err(error.clone()),
+        None => results.into_iter().collect(),
+    }
+}
+
+fn history_start_ms(error: &ClientError) -> Option<u64> {
+    if let ClientError::History { error: HistoryError::TooOld { oldest_ms }, .. } = error { Some(*oldest_ms) } else { None }
+}
+
 /// Runs calls in parallel, and returns their results in order. The first error cancels the rest.
 pub(crate) async fn try_join_all<T: Send + 'static>(
     calls: Vec<impl Future<Output = Result<T, ClientError>> + Send + 'static>,
@@ -284,4 +306,16 @@ pub(crate) async fn try_join_all<T: Send + 'static>(
         results.insert(index, result?);
     }
     Ok(results.into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn time_that_is_too_old_names_the_history_that_begins_last() {
+        let too_old = |oldest_ms| ClientError::History { namespace: "shard".into(), error: HistoryError::TooOld { oldest_ms } };
+        let calls = [Err(too_old(5)), Ok(()), Err(too_old(9)), Err(too_old(7))].map(std::future::ready);
+        assert_eq!(try_join_history(Vec::from(calls)).await, Err(too_old(9)));
+    }
 }

@@ -1,6 +1,6 @@
 //! [`Shard`] is a revert's selection in one store, with its times resolved to revisions.
 
-use crate::keyspace::router::try_join_all;
+use crate::keyspace::router::try_join_history;
 use crate::transaction::{TransactionOutcome, commit_guarded};
 use crate::{Client, ClientError, Keyspace, Store};
 use bytes::Bytes;
@@ -49,7 +49,7 @@ impl Target {
             Self::Keyspace(keyspace) => keyspace.router.stores(queries.iter().map(|(shard, _)| shard.clone()).collect()).await?,
         };
         let calls = stores.into_iter().zip(queries).map(|(store, (_, query))| Shard::open(store, query, filter.clone()));
-        try_join_all(calls.collect()).await
+        try_join_history(calls.collect()).await
     }
 
     /// The stores that may have parts of the target's transactions. A store has none to ask, because it cannot undo the other parts.

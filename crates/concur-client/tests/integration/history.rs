@@ -57,6 +57,8 @@ async fn store_lists_reads_and_reverts_more_keys_than_a_transaction_holds() {
     for filter in [damage.clone(), HistoryFilter::prefix("").since(before), one_key, reversed, future] {
         assert!(matches!(store.plan_revert(filter.clone()).await, Err(ClientError::Refused(_))), "{filter:?}");
     }
+    let tomorrow = SystemTime::now() + Duration::from_hours(24);
+    assert!(matches!(store.get("app/new").at(tomorrow).await, Err(ClientError::Refused(_))));
     let plan = store.plan_revert_per_key(damage).await.unwrap();
     assert_eq!(plan.summary().write_count(), 4201);
     store.put("app/0000", "after the plan").await.unwrap();

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use concur_base::ErrorCause;
 use concur_kv::keyspace::{ShardRange, WatchCursor};
 use concur_kv::{Author, HistoryBound, HistoryPage, HistoryQuery, RangeQuery, Revision};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// How far a time from a member's clock may be ahead of this machine's. A later one has the wrong zone or date.
+const CLOCK_LEAD_MAX: Duration = Duration::from_mins(1);
 
 /// A point in the history. The calls also accept its three contents directly.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,8 +150,11 @@ fn last_revision(cursor: &WatchCursor, shard: &str) -> Option<Revision> {
 ///
 /// # Errors
 ///
-/// [`ClientError::Refused`] if the points are reversed or do not apply to these shards, or an error of the keyspace's routes.
+/// [`ClientError::Refused`] if `since` is in the future, if the points are reversed or do not apply to these shards, or an error of the keyspace's routes.
 pub async fn shard_queries(backend: &dyn Backend, filter: &HistoryFilter) -> Result<Vec<(String, HistoryQuery)>, ClientError> {
+    if matches!(filter.since, Some(HistoryPoint::Time(time)) if time > SystemTime::now() + CLOCK_LEAD_MAX) {
+        return Err(ClientError::Refused("the time is in the future; check its date and its zone".into()));
+    }
     if filter.is_reversed() {
         return Err(ClientError::Refused("the selection ends before it starts; check the order of its two points".into()));
     }
