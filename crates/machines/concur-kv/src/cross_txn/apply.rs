@@ -205,14 +205,22 @@ impl Kv {
                 return Ok(CrossReply::ConditionFailed);
             }
             self.write_part(part, &guard.ttls, call);
-            if matches!(fence.state, FenceState::Importing(_)) {
-                // The copied keys existed before their puts, so no time may resolve to a revision of the copy.
-                self.store.timeline.restart_at(self.store.revision, self.store.timeline.origin.time_ms);
+            if matches!((&fence.state, &state), (FenceState::Importing(_), Some(FenceState::Imported(_)))) {
+                self.discard_history_of_copy();
             }
             fence = Fence { token, state: state.unwrap_or(fence.state) };
             self.cross.fence.insert((), &fence);
         }
         Ok(CrossReply::Fence(fence))
+    }
+
+    /// The copied keys existed before their puts, so no revert may return to a time or a revision of the copy.
+    fn discard_history_of_copy(&mut self) {
+        if self.store.timeline.is_started() {
+            // This fails only if no version is left to discard.
+            let _ = self.compact(self.store.revision);
+            self.store.timeline.restart_at(self.store.revision, self.store.timeline.origin.time_ms);
+        }
     }
 
     /// Never gives [`CrossError::Moved`], which earlier releases' coordinators cannot decode.

@@ -273,6 +273,7 @@ fn times_of_a_copy_begin_when_it_finishes() {
         assert_eq!(value_at(&store, "a", time_ms), Err(HistoryError::TooOld { oldest_ms: finish_ms }));
     }
     assert_eq!(value_at(&store, "a", finish_ms), Ok(Some(bytes("copied"))));
+    assert_eq!(format_changes(&store), "a=later");
 }
 
 #[test]
