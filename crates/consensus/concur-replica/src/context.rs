@@ -17,6 +17,8 @@ const GRAY_FAILURE_LEVEL: u32 = 4;
 
 /// A commit passes through about this many steps, each of which may wait for a paused process.
 const PAUSES_PER_COMMIT: u32 = 4;
+/// A starved follower also refuses votes for longer after its leader has failed, so this bounds the delay of a failover.
+const STARVED_SLOWDOWN_MAX: u32 = 4;
 
 /// The state that every component reads.
 pub(crate) struct Context {
@@ -149,12 +151,12 @@ impl Context {
         }
     }
 
-    /// Lets a step advance the protocol's clock by at most one heartbeat interval, while the process regularly pauses for longer.
-    /// Its peers' heartbeats may be waiting behind those pauses, and elections would only lengthen them.
+    /// Slows the protocol's clock while the process regularly pauses for more than a heartbeat interval. Its peers' heartbeats may be
+    /// waiting behind those pauses, and elections would only lengthen them. Each step still counts one interval, so a leader sends its own.
     pub(crate) fn exclude_starvation(&mut self, since_last_step: Duration) {
         let heartbeat = self.settings.config.heartbeat;
         if self.process_pause > heartbeat {
-            self.paused_for += since_last_step.saturating_sub(heartbeat);
+            self.paused_for += since_last_step.saturating_sub(heartbeat.max(since_last_step / STARVED_SLOWDOWN_MAX));
         }
     }
 

@@ -24,7 +24,7 @@ fn steps_until_election(process_pause: Duration) -> usize {
 }
 
 #[test]
-fn starved_follower_counts_the_leaders_silence_in_its_own_steps() {
+fn starved_follower_waits_four_times_as_long_for_its_leader() {
     assert!((1..=2).contains(&steps_until_election(HEARTBEAT_INTERVAL)));
-    assert!((9..=21).contains(&steps_until_election(ELECTION_TIMEOUT)));
+    assert!((4..=8).contains(&steps_until_election(ELECTION_TIMEOUT)));
 }
