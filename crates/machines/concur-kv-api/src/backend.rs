@@ -36,13 +36,13 @@ pub trait Backend: Debug + Sync {
     fn send_range(&self, options: ReadOptions, query: RangeQuery) -> Response<'_, Listing>;
 
     /// Writes a key.
-    fn send_put(&self, put: Put) -> Response<'_, PutReply>;
+    fn send_put(&self, request: Put) -> Response<'_, PutReply>;
 
     /// Writes a key without a lease that expires after a valid TTL. Returns a revision that includes the write.
-    fn send_put_with_ttl(&self, put: Put, ttl_s: i64) -> Response<'_, Revision>;
+    fn send_put_with_ttl(&self, request: Put, ttl_s: i64) -> Response<'_, Revision>;
 
     /// Deletes a key or a range.
-    fn send_delete(&self, delete: DeleteRange) -> Response<'_, DeleteReply>;
+    fn send_delete(&self, request: DeleteRange) -> Response<'_, DeleteReply>;
 
     /// Runs a transaction.
     fn send_txn(&self, txn: Txn) -> Response<'_, TxnResult>;
@@ -72,7 +72,7 @@ pub trait SingleStore: Debug + Sync {
     fn run_query(&self, options: ReadOptions, query: Query) -> impl Future<Output = Result<Stamped<Answer>, ClientError>> + Send;
 
     /// See [`Backend::send_put_with_ttl`].
-    fn run_put_with_ttl(&self, put: Put, ttl_s: i64) -> impl Future<Output = Result<Revision, ClientError>> + Send;
+    fn run_put_with_ttl(&self, request: Put, ttl_s: i64) -> impl Future<Output = Result<Revision, ClientError>> + Send;
 
     /// See [`Backend::send_watch`]. The cursor, if any, names this store or nothing.
     fn run_watch(&self, watch: Watch) -> impl Future<Output = Result<(Batches, WatchCursor), ClientError>> + Send;
@@ -146,20 +146,20 @@ impl<S: SingleStore> Backend for S {
         })
     }
 
-    fn send_put(&self, put: Put) -> Response<'_, PutReply> {
+    fn send_put(&self, request: Put) -> Response<'_, PutReply> {
         Box::pin(async move {
-            let reply = self.run_command(Command::Put(put)).await?.0.value;
+            let reply = self.run_command(Command::Put(request)).await?.0.value;
             if let Reply::Put(reply) = reply { Ok(reply) } else { Err(MISMATCHED_REPLY) }
         })
     }
 
-    fn send_put_with_ttl(&self, put: Put, ttl_s: i64) -> Response<'_, Revision> {
-        Box::pin(self.run_put_with_ttl(put, ttl_s))
+    fn send_put_with_ttl(&self, request: Put, ttl_s: i64) -> Response<'_, Revision> {
+        Box::pin(self.run_put_with_ttl(request, ttl_s))
     }
 
-    fn send_delete(&self, delete: DeleteRange) -> Response<'_, DeleteReply> {
+    fn send_delete(&self, request: DeleteRange) -> Response<'_, DeleteReply> {
         Box::pin(async move {
-            let reply = self.run_command(Command::DeleteRange(delete)).await?.0.value;
+            let reply = self.run_command(Command::DeleteRange(request)).await?.0.value;
             if let Reply::DeleteRange(reply) = reply { Ok(reply) } else { Err(MISMATCHED_REPLY) }
         })
     }
@@ -223,10 +223,10 @@ pub fn at_level(level: Level) -> ReadOptions {
 }
 
 /// Records that a read or a watch covers a store up to a revision of a history.
-pub fn advance_cursor(cursor: &mut WatchCursor, namespace: &str, revision: Revision, history: Option<Epoch>) {
+pub fn advance_cursor(cursor: &mut WatchCursor, namespace: &str, revision: Revision, epoch: Option<Epoch>) {
     cursor.advance(namespace, revision);
-    if let Some(history) = history {
-        cursor.set_history(namespace, history);
+    if let Some(epoch) = epoch {
+        cursor.set_history(namespace, epoch);
     }
 }
 
@@ -235,7 +235,7 @@ pub fn reads_of(replies: Vec<OpReply>) -> Vec<RangeAnswer> {
     let mut reads = Vec::new();
     for reply in replies {
         match reply {
-            OpReply::Range(read) => reads.push(read),
+            OpReply::Range(answer) => reads.push(answer),
             OpReply::Txn(nested) => reads.extend(reads_of(nested.replies)),
             OpReply::Put(_) | OpReply::DeleteRange(_) => {}
         }

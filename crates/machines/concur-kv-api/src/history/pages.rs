@@ -1,7 +1,8 @@
 //! [`HistoryPages`] lists the changes that a filter selects.
 
 use super::filter::{HistoryFilter, check_author_is_visible, shard_queries};
-use super::scan::{HistoryScan, ShardPage};
+use super::scan::HistoryScan;
+use super::shard_page::ShardPage;
 use crate::backend::Backend;
 use crate::watcher::change;
 use crate::{Change, ClientError};

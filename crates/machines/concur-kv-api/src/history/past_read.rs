@@ -1,7 +1,8 @@
 //! Reads a range at a point in its history.
 
 use super::filter::{HistoryFilter, HistoryPoint, shard_queries};
-use super::scan::{HistoryScan, ShardPage};
+use super::scan::HistoryScan;
+use super::shard_page::ShardPage;
 use crate::backend::{Backend, advance_cursor, listing};
 use crate::{ClientError, Listing, Stamp};
 use concur_base::{ErrorCause, Level};

@@ -1,27 +1,15 @@
 //! [`HistoryScan`] pages through one history query in each of several shards.
 
 use super::filter::{HistoryFilter, HistoryPoint};
+use super::shard_page::ShardPage;
+use crate::ClientError;
 use crate::backend::{Backend, check_history};
-use crate::{ClientError, Stamp};
 use concur_base::Epoch;
-use concur_kv::{HistoryPage, HistoryQuery};
+use concur_kv::HistoryQuery;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The number of shards that are asked at once. A page has about 2 MiB.
 const ROUND_SHARDS_MAX: usize = 64;
-
-/// One shard's answer to a history query.
-#[derive(Debug, Clone)]
-pub struct ShardPage {
-    /// The store or the shard.
-    pub shard: String,
-    /// The answer.
-    pub page: HistoryPage,
-    /// The member that served it.
-    pub stamp: Stamp,
-    /// The history to which its revisions belong, if that is known.
-    pub history: Option<Epoch>,
-}
 
 /// Reads all pages of some queries, in parallel rounds. Each query's pages arrive in order.
 #[derive(Debug)]
