@@ -81,11 +81,13 @@ fn golden_verdict_on_a_full_disk() {
     check(&cluster, "full_disk", "error at n2");
 }
 
-/// The part of a command's output that follows the tables.
+/// The part of a command's output that follows the tables, without the line on the history, which grows with time.
 pub(super) fn read(mut status: Command) -> Option<String> {
     let output = text(&status.output().unwrap().stdout);
     let start = ["\nHEALTHY: ", "\nDEGRADED: ", "\nUNAVAILABLE: "].into_iter().find_map(|word| output.find(word))?;
-    Some(output[start + 1..].to_owned())
+    let verdict = &output[start + 1..];
+    let Some((before, history)) = verdict.split_once("\nhistory: ") else { return Some(verdict.to_owned()) };
+    Some(before.to_owned() + history.split_once('\n')?.1)
 }
 
 /// Waits for the golden verdict. `fragment` shows that the situation has arisen, so that no earlier one is blessed.
