@@ -11,9 +11,10 @@ DURATION_MS_MIN = 100
 
 def quantities(cost: Json) -> dict[str, float]:
     values = {}
-    if "duration_ms" in cost:
+    if "client_cpu_ms" in cost:
         values["CPU"] = cost["client_cpu_ms"] + cost["server_cpu_ms"]
         values["client's CPU"] = cost["client_cpu_ms"]
+    if "duration_ms" in cost:
         values["duration"] = max(cost["duration_ms"], DURATION_MS_MIN)
     if "round_trips" in cost:
         # A ratio needs a divisor.
@@ -47,6 +48,7 @@ def format_results(results: Sequence[Json]) -> str:
         "round trips": "round_trips",
         "connections": "connections",
     }
+    columns = {title: key for title, key in columns.items() if any(key in result["cost"] for result in results)}
     rows = []
     for result in results:
         size = f", {result['size']:,} {result['dimension']}" if result["dimension"] else ""

@@ -87,6 +87,9 @@ def note_load_failures(cases: dict[str, Runs]) -> Iterator[str]:
 
 
 def render_features(page: Page, report: Json) -> Iterator[str]:
+    if report["note"]:
+        yield report["note"]
+
     # The results are sorted, so each feature and interface keeps its worse size.
     worst: dict[tuple[str, str], Json] = {}
     for result in report["results"]:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from json_driver import JsonDriver
 from relay import Relay
-from settings import KEYSPACE, PASSWORD, USER, Settings
+from settings import KEYSPACE, PASSWORD, TIMEOUT_SECONDS, USER, Settings
 
 from cluster import Cluster, Json, Node, StartMode
 from testkit import encode, wait_for
@@ -116,7 +116,7 @@ class Deployment:
 
     def namespaces(self) -> None:
         def create(name: str) -> None:
-            self.cluster.run(f"namespace create {name}")
+            self.cluster.run(f"namespace create {name} --timeout {TIMEOUT_SECONDS}")
 
         missing_count = self.sizes["namespaces"] - len(self.cluster.call("concur/admin/cluster", {})["namespaces"])
         with ThreadPoolExecutor(4) as executor:

@@ -163,6 +163,11 @@ func follow(key string, eventCount int, option clientv3.OpOption) {
 	watchCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for response := range store().Watch(watchCtx, key, prefix, option) {
+		// etcd's client logs in for each stream, and the member that gets the stream may not know the new token yet.
+		if isEtcd && response.Err() != nil {
+			follow(key, eventCount, option)
+			return
+		}
 		check(response.Err())
 		if eventCount -= len(response.Events); eventCount <= 0 {
 			return

@@ -78,6 +78,8 @@ class Bench(contextlib.ExitStack):
         size = self.sizes.get(row.dimension, 0)
         with contextlib.closing(self._create_driver(deployment, interface, feature, size)) as driver:
             self._costs[key] = measure(driver, deployment, row, size)
+        if self.options.busy:
+            del self._costs[key]["duration_ms"]
         return self._costs[key]
 
     def _start_deployment(self, system: str) -> Deployment:
@@ -165,6 +167,8 @@ def parse_options() -> argparse.Namespace:
     sizes = parser.add_mutually_exclusive_group()
     sizes.add_argument("--small", action="store_true", help="use only the small inputs")
     sizes.add_argument("--large", action="store_true", help="use only the large inputs")
+    parser.add_argument("--busy", action="store_true", help="leave out the durations, because the machine has other work")
+    parser.add_argument("--note", default="", help="a sentence for the page, if the build is not the shipped one or the machine is busy")
     parser.add_argument("--out", type=Path, help="the file for the JSON report")
     options = parser.parse_args()
     if not any(select_rows(options)):
@@ -182,7 +186,7 @@ def main() -> None:
 
     print(format_results(results))
     if options.out:
-        report = {"seed": options.seed, "round_trip_ms": FAR_ROUND_TRIP_SECONDS * 1000, "results": results}
+        report = {"seed": options.seed, "round_trip_ms": FAR_ROUND_TRIP_SECONDS * 1000, "note": options.note, "results": results}
         options.out.write_text(json.dumps(report, separators=(",", ":")) + "\n")
     if failures:
         sys.exit("\n".join(failures))
