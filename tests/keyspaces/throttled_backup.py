@@ -37,12 +37,11 @@ def count_elections(cluster: Cluster) -> int:
 
 
 def are_tenants_asleep(cluster: Cluster) -> bool:
-    def count_messages() -> float:
-        return sum(count for namespace, count in read_metric(cluster, "concur_sent_messages_total").items() if namespace.startswith("tenant"))
-
-    earlier_count = count_messages()
+    earlier_counts = read_metric(cluster, "concur_sent_messages_total")
     time.sleep(5)
-    return count_messages() == earlier_count
+    counts = read_metric(cluster, "concur_sent_messages_total")
+    # The directory and the primary namespace stay awake.
+    return sum(count != earlier_counts.get(namespace) for namespace, count in counts.items()) <= 2
 
 
 def check_backup(cluster: Cluster, options: argparse.Namespace, checks: Checks) -> None:
