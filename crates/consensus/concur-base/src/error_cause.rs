@@ -54,6 +54,7 @@ causes! {
     LeaseExists "lease_exists" "A lease has this id already.";
     StaleSequencer "stale_sequencer" "The sequencer is not that of the election's current leader.";
     ReadOnlyShard "read_only_shard" "A copy of the keyspace has moved the shard's keys away, or is still filling it.";
+    ShardSplit "shard_split" "The keyspace has grown, and other shards have this shard's keys. The request was not applied.";
     TooManyDeletes "too_many_deletes" "A part of a transaction deletes too many keys.";
     LeasedKey "leased_key" "A part of a transaction, other than the home's, touches a leased key.";
     Other "other" "The error has no cause that this release knows.";
