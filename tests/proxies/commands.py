@@ -79,8 +79,7 @@ ADMINISTRATION = f"""
     namespace remove copy --yes --force
     keyspace create more
     keyspace add-route more '' --shards 2 --replicas 1
-    keyspace copy players more --finish
-    get eve --keyspace more => 3
+    keyspace copy players more --cancel
     keyspace remove players --yes
     strategy switch zab {TENANT}
     quorums show {TENANT}

@@ -295,9 +295,6 @@ impl ConfirmedArgs {
         for &(name, id) in &recoveries {
             view = progress.follow(&admin, view, Goal::NamespaceReplaced { name, id }).await?;
         }
-        if progress.waits() {
-            admin.restore_copy_fences(&view).await;
-        }
         let value = json!({ "name": name, "recovered": Vec::from_iter(recoveries.iter().map(|(shard, _)| shard)) });
         let mut text = format!("{} {subject} without a quorum", if progress.waits() { "recovered" } else { "recovering" });
         if !recoveries.is_empty() {

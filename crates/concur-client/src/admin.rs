@@ -67,7 +67,6 @@ pub use health::alarms::Alarms;
 pub use health::requests::{GapKind, RequestEvent, RequestGap, RequestStream};
 pub use health::status::{ClusterStatus, NodeStatus};
 pub use health::verdict::{Issue, Verdict};
-pub use keyspace::copy::{CopyOptions, CopyReport};
 pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, ShardResults, ShardStatus};
 pub use placement::member_list::{ListedMember, MemberList};
 pub use placement::reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};

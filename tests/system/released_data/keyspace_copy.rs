@@ -7,7 +7,7 @@ const CURRENT_KEYS: &str = "KEY  VALUE\np/1  changed\np/3  copied\np/4  copied\n
 
 #[test]
 #[ignore = "run by `cargo xtask ci released`"]
-fn released_copy_of_a_keyspace_can_be_finished() {
+fn released_copy_of_a_keyspace_can_be_cancelled() {
     for data in release_subdirs("keyspace-copy", 1) {
         let cluster = cluster_on_free_ports().with_start_mode(StartMode::NodeList);
         unpack_into(&cluster, &data.join("nodes.txz"));
@@ -18,10 +18,10 @@ fn released_copy_of_a_keyspace_can_be_finished() {
         assert_eq!(cli.retry("get p/1 --value-only --keyspace players2").trim(), "copied");
         cli.command("put p/8 early --keyspace players2").assert_fails_with(3, &["read-only"]);
 
-        cli.retry("keyspace copy players players2 --finish");
+        cli.retry("keyspace copy players players2 --cancel");
 
-        assert_eq!(cli.retry("get p/ --prefix --keyspace players2"), CURRENT_KEYS);
-        cli.run("put p/8 late --keyspace players2");
-        cli.command("put p/8 late --keyspace players").assert_fails_with(3, &["read-only"]);
+        cli.run("put p/8 late --keyspace players");
+        cli.command("put p/1 late --keyspace players2").assert_fails_with(3, &["read-only"]);
+        cli.run("keyspace remove players2 --yes");
     }
 }

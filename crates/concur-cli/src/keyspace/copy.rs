@@ -1,39 +1,34 @@
-//! `concur keyspace copy`.
+//! `concur keyspace copy --cancel`, for the copies that earlier releases began.
 
-use crate::connection::{ConnectArgs, parse_timeout};
-use crate::terminal::exit::{CliResult, MessageKind, print_message};
+use crate::connection::ConnectArgs;
+use crate::terminal::exit::CliResult;
 use crate::terminal::output::OutputArgs;
 use clap::Args;
-use concur_client::admin::CopyOptions;
 use serde_json::json;
 use std::ffi::OsString;
-use std::time::Duration;
 
-/// Copy a live keyspace to one with more shards, and verify it; repeat the command to resume
+/// The answer to the command without `--cancel`.
+pub(crate) const WITHDRAWAL_MESSAGE: &str = "\
+`concur keyspace copy` no longer copies keyspaces, and only takes --cancel
+  To add shards, raise the route's `shards` in your file, and run `concur apply`. The keyspace keeps its name and its clients.
+  To shrink or rename a keyspace, stop its writers, and copy the keys:
+    concur get '' --prefix --keyspace OLD -o json | concur put --from - --keyspace NEW
+  To end a copy that an earlier release began, run `concur keyspace copy FROM TO --cancel`.
+";
+
+/// Cancel a copy that release 0.1.2 or earlier began, and make its source writable
 #[derive(Debug, Args)]
 pub(crate) struct CopyArgs {
-    /// Keyspace to copy
+    /// Keyspace that was copied
     from: String,
-    /// Keyspace with empty routes of the same prefixes; it is read-only until --finish
+    /// Target of the copy
     to: String,
-    /// Copy only this route
+    /// The route, if the copy had only one
     #[arg(long, value_name = "PREFIX")]
     route: Option<OsString>,
-    /// Then make the source read-only, copy its last changes, and make the target writable
-    #[arg(long)]
-    finish: bool,
-    /// Make the source writable again, and fail, if its last changes take longer than this
-    #[arg(long, env = "CONCUR_PAUSE_MAX", value_parser = parse_timeout, default_value = "10s", value_name = "DURATION")]
-    pause_max: Duration,
-    /// Finish even if keys have leases; such keys are never copied, unlike those with a TTL
-    #[arg(long)]
-    skip_leased: bool,
-    /// Stop an unfinished copy, and make its source writable
-    #[arg(long, conflicts_with = "finish")]
+    /// Cancel the copy; this command does nothing else
+    #[arg(long, required = true)]
     cancel: bool,
-    /// Only check the target's routes and regions, and that it has no keys of its own
-    #[arg(long, conflicts_with = "cancel")]
-    dry_run: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -42,35 +37,11 @@ pub(crate) struct CopyArgs {
 
 impl CopyArgs {
     pub(crate) async fn run(self) -> CliResult {
-        let Self { from, to, finish, pause_max, skip_leased, dry_run, .. } = self;
+        let Self { from, to, cancel, .. } = self;
         let scope = self.route.as_ref().map(|prefix| format!("route `{}`: ", prefix.display())).unwrap_or_default();
-        let (admin, route) = (self.connect_args.admin()?, self.route.map(|prefix| prefix.into_encoded_bytes().into()));
-        if self.cancel {
-            admin.cancel_keyspace_copy(&from, &to, route).await?;
-            return self.output.print(&json!({ "from": from, "to": to, "cancelled": true }), |_| format!("{scope}the copy is cancelled\n"));
-        }
-        let report = admin.copy_keyspace(&from, &to, &CopyOptions { route, finish, pause_max, skip_leased, dry_run }).await?;
-        if dry_run {
-            return self
-                .output
-                .print(&json!({ "from": from, "to": to, "dry_run": true }), |_| format!("{scope}{from} can be copied to {to}\n"));
-        }
-        if report.leased_count > 0 {
-            print_message(MessageKind::Warning, &format!("keys with leases were not copied: {}", report.leased_count));
-        }
-        let pause_ms = report.pause.map(|pause| pause.as_millis() as u64);
-        let value = json!({
-            "from": from, "to": to, "keys": report.key_count, "writes": report.write_count, "leased": report.leased_count,
-            "finished": report.is_finished, "pause_ms": pause_ms,
-        });
-        self.output.print(&value, |_| {
-            let state = if report.is_finished {
-                format!("accepts writes; {from} is read-only")
-            } else {
-                "is read-only until you repeat this with --finish".into()
-            };
-            let pause = pause_ms.map(|pause_ms| format!("writes were paused for {pause_ms} ms\n")).unwrap_or_default();
-            format!("{pause}{scope}{to} has {} keys, and {state}\n", report.key_count)
-        })
+        let route = self.route.map(|prefix| prefix.into_encoded_bytes().into());
+
+        self.connect_args.admin()?.cancel_keyspace_copy(&from, &to, route).await?;
+        self.output.print(&json!({ "from": from, "to": to, "cancelled": cancel }), |_| format!("{scope}the copy is cancelled\n"))
     }
 }

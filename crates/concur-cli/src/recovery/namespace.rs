@@ -74,9 +74,6 @@ impl RecoverArgs {
         let id = id.ok_or_else(missing)?;
         let view = progress.follow(&admin, view, Goal::NamespaceReplaced { name: &name, id }).await?;
         let recovered = view.namespace(&name).filter(|namespace| namespace.id == id);
-        if recovered.is_some() && concur_directory::shard_names::keyspace_of_shard(&name).is_some() {
-            admin.restore_copy_fences(&view).await;
-        }
         let verb = if progress.request.dry_run { "would be" } else { "is being" };
         let text = recovered.map_or(format!("{name} {verb} recovered"), |namespace| {
             format!(

@@ -93,9 +93,6 @@ impl RecoverArgs {
         }
         self.warn_of_unknown_nodes(&report.plan);
         let is_confirmed = report.plan.confirm_lost(&self.lost) && self.yes;
-        if is_confirmed && report.plan.namespaces.iter().all(|it| it.action == NamespaceAction::Keep) {
-            admin.close_copied_sources().await;
-        }
         if is_confirmed && !report.plan.steps.is_empty() {
             let rest = admin.apply_recovery(&report.plan, Some(self.wait_time)).await;
             let rest = rest.inspect_err(|_| drop(self.output.print(&report.to_json(), |_| report.to_text(asks))))?;

@@ -59,6 +59,10 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
         if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
             return complete_help(&arguments).unwrap_or(error);
         }
+        let is_misuse = matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument);
+        if is_misuse && find_command(root, &arguments).0 == ["keyspace", "copy"] && !arguments.iter().any(|word| word == "--cancel") {
+            return clap::Error::raw(error.kind(), crate::keyspace::copy::WITHDRAWAL_MESSAGE);
+        }
         // A PEM key begins with hyphens, so clap would quote it as an unknown flag.
         if error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().contains("PRIVATE KEY-----")) {
             let message = match find_command(root, &arguments).0[..] {

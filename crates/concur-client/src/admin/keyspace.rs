@@ -1,14 +1,9 @@
 //! [`KeyspaceAdmin`] repeats an operation on the shards of a keyspace. `users` keeps their users alike, and `status` joins their health.
 //!
-//! `copy` copies a keyspace to more shards. A replicated *fence* in each shard keeps at most one side writable, and stops reads of the
-//! source before the target opens. The target inherits its source's *origin*, and restores and cancellations keep one route of each origin
-//! writable (`keyspace/route_origin.rs` in `concur-directory`).
-//!
-//! A forced recovery can roll a fence back. The recovery then closes the source again if other fences confirm the copy, and warns if they
-//! are ambiguous. It cannot detect a copy that no survivor saw. A repeated copy repairs the target. The fence of an unfinished target
-//! records its source's history, so that a rolled-back source cannot overwrite it.
+//! Releases up to 0.1.2 could copy a keyspace, and left a replicated *fence* in each shard. `cancellation` ends such a copy, and
+//! `copy_fences` reads the fences, so that restores and cancellations keep at most one copy of a route writable.
 
-pub(super) mod copy;
+mod cancellation;
 pub(super) mod copy_fences;
 pub(super) mod shard_messages;
 mod status;

@@ -57,9 +57,6 @@ impl Admin {
                  recovered cluster is open to all clients until you repeat it",
             );
         }
-        if plan.namespaces.iter().all(|namespace| namespace.action == NamespaceAction::Keep) {
-            self.warn_of_undone_copies(&survey.view).await;
-        }
         Ok(plan)
     }
 
@@ -89,27 +86,16 @@ impl Admin {
             }
 
             let coordinator = self.coordinator(endpoint);
-            let last_recovery =
-                plan.steps.iter().rfind(|step| matches!(step, RecoveryStep::RecoverNamespace { .. } | RecoveryStep::AwaitOrder { .. }));
             for step in plan.steps.iter().filter(|step| step.is_for_directory() == is_for_directory) {
                 self.connector.note(&format!("step: {step}"));
                 coordinator.perform_patiently(step, &survey.view, wait_time).await?;
-                // The remaining steps may take minutes, during which a copy's source must not accept writes.
-                if Some(step) == last_recovery
-                    && let Ok(view) = coordinator.send(DirectoryRequest::list()).await
-                {
-                    self.close_confirmed_sources(&view).await;
-                }
             }
             if !is_for_directory {
                 coordinator.await_nodes(&plan, &survey, wait_time).await?;
             }
         }
 
-        let (rest, Observation { survey, .. }) = self.plan_when_settled(SETTLING_TIME_MAX).await?;
-        if confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
-            self.restore_copy_fences(&survey.view).await;
-        }
+        let (rest, _) = self.plan_when_settled(SETTLING_TIME_MAX).await?;
         Ok(rest)
     }
 

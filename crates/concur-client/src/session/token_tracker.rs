@@ -126,11 +126,6 @@ impl TokenTracker {
         state.is_last_response_outdated = true;
     }
 
-    #[cfg(feature = "admin")]
-    pub(crate) fn is_invalid(&self) -> bool {
-        self.lock().is_invalid
-    }
-
     pub(crate) fn token(&self) -> ReadToken {
         self.lock().token.clone()
     }

@@ -8,8 +8,8 @@ use concur::offline::{RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_backup::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, UnconfirmedRevival};
 use concur_client::admin::{
-    Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, ErrorKind, Goal,
-    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
+    Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, EraseWithinOptions, ErasedKeys, ErrorKind, Goal, NothingErased,
+    RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute, Placement, Survival};
 use concur_client::kv::{DeleteRange, Revision};
@@ -81,7 +81,15 @@ async fn create_shards(admin: &Admin, keyspace: &str, count: u32) -> Vec<String>
     view.keyspace(keyspace).unwrap().routes[0].shards.clone()
 }
 
-/// Erases one key within an hour, and returns the receipt.
+/// Gives a shard the fence of a finished copy from `old` to `new`, as an earlier release did.
+async fn store_finished_copy(endpoint: &str, shard: &str) {
+    let state = Some(FenceState::Imported("old new".into()));
+    let command = CrossCommand::AdvanceFence { expected: 0, token: 1, state, part: Default::default() };
+    let store_id = StoreId { group: Default::default(), history: Default::default() };
+    store_at(endpoint, shard).client().execute(command.encode(&Account::Nobody, store_id)).await.unwrap();
+}
+
+/// Erases one key within an hour, and returns the receipt. and returns the receipt.
 async fn erase_in_keyspace(admin: &Admin, keyspace: &str, key: &str) -> u64 {
     let keyspace = admin.keyspace_admin(keyspace).await.unwrap();
     let erasures = keyspace.erase_within(key.as_bytes(), b"", &EraseWithinOptions::new(HOUR)).await;
@@ -497,29 +505,13 @@ async fn forced_recovery_lists_the_receipts_of_a_later_log_before_it_begins() {
 }
 
 #[tokio::test]
-async fn receipt_lists_the_source_of_a_copied_keyspace() {
-    let (cluster, admin, _) = start_with_keys(&[]).await;
-    create_shards(&admin, "old", 1).await;
-    create_shards(&admin, "new", 1).await;
-    admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
-
-    let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
-    assert_eq!(remaining(&admin, receipt, CopyKind::KeyspaceCopy).await, ["old".into()].into());
-    cluster.stop().await.unwrap();
-}
-
-#[tokio::test]
 async fn node_records_a_copy_that_only_its_fence_shows() {
     let (cluster, admin, endpoint) = start_with_keys(&[]).await;
     create_shards(&admin, "old", 1).await;
     let target = create_shards(&admin, "new", 1).await.remove(0);
     let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
 
-    // This is all that an earlier release's copy leaves.
-    let state = Some(FenceState::Imported("old new".into()));
-    let command = CrossCommand::AdvanceFence { expected: 0, token: 1, state, part: Default::default() };
-    let store_id = StoreId { group: Default::default(), history: Default::default() };
-    store_at(&endpoint, &target).client().execute(command.encode(&Account::Nobody, store_id)).await.unwrap();
+    store_finished_copy(&endpoint, &target).await;
 
     wait_until("the record", async || remaining(&admin, receipt, CopyKind::KeyspaceCopy).await == ["old".into()].into()).await;
     cluster.stop().await.unwrap();
@@ -530,11 +522,13 @@ async fn complete_file_with_one_key_closes_its_receipt_in_every_shard_of_a_resto
     let (cluster, admin, endpoint) = start_with_keys(&[]).await;
     let root = TempDir::new("receipts");
     create_shards(&admin, "old", 2).await;
-    create_shards(&admin, "new", 1).await;
+    let target = create_shards(&admin, "new", 1).await.remove(0);
     keyspace_at(&endpoint, "old").put("ada/name", "value").await.unwrap();
     save(&admin, &root.join("monday")).await;
-    admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
+    keyspace_at(&endpoint, "new").put("ada/name", "value").await.unwrap();
+    store_finished_copy(&endpoint, &target).await;
     let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
+    wait_until("the record", async || remaining(&admin, receipt, CopyKind::KeyspaceCopy).await.contains("old")).await;
 
     let view = admin.send(DirectoryRequest::change_keyspace("new", KeyspaceChange::Remove { force: false })).await.unwrap();
     admin.wait_for(Goal::KeyspaceRemoved("new"), view, Some(TIMEOUT)).await.unwrap();
@@ -550,28 +544,6 @@ async fn complete_file_with_one_key_closes_its_receipt_in_every_shard_of_a_resto
     options.is_complete = true;
     assert!(admin.repeat_erasures(&requests, &options).await.unwrap().open_receipts.is_empty());
     assert!(admin.reopened_receipts(None).await.unwrap().is_empty());
-    cluster.stop().await.unwrap();
-}
-
-#[tokio::test]
-async fn copy_keeps_what_is_left_of_a_ttl_even_if_only_that_has_changed() {
-    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
-    create_shards(&admin, "old", 1).await;
-    create_shards(&admin, "new", 2).await;
-    let (old, new) = (keyspace_at(&endpoint, "old"), keyspace_at(&endpoint, "new"));
-    let put_session = async |ttl| old.put("session", "ada").ttl(ttl).await.unwrap();
-
-    put_session(HOUR).await;
-    old.put("plain", "value").await.unwrap();
-    assert_eq!(admin.copy_keyspace("old", "new", &CopyOptions::default()).await.unwrap().key_count, 2);
-
-    put_session(2 * HOUR).await;
-    let report = admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
-    assert_eq!([report.key_count, report.write_count, report.leased_count], [2, 1, 0]);
-
-    let ttl_of = async |key: &'static str| new.run(|txn| async move { txn.entry(key).await }).await.unwrap().unwrap().ttl;
-    assert!(ttl_of("session").await.is_some_and(|ttl| (2 * HOUR - TIMEOUT..=2 * HOUR).contains(&ttl)));
-    assert_eq!(ttl_of("plain").await, None);
     cluster.stop().await.unwrap();
 }
 

@@ -37,7 +37,7 @@ pub(super) fn saturation(node: &NodeMeasurements) -> Option<Finding> {
     let (remedy, command) = match node.namespaces.iter().find(is_dominant) {
         Some(view) if keyspace_of_shard(&view.name).is_some() => (
             format!("the shard {} has most of its requests: spread its keys over more tags, or its route over more shards", view.name),
-            "concur keyspace copy --help",
+            "concur apply --help",
         ),
         Some(view) => (
             format!("{} has most of its requests: shard it into more namespaces, on more nodes", view.name),

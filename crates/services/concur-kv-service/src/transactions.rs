@@ -76,12 +76,12 @@ pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
 pub(crate) fn fence_warning(kv: &Kv) -> Option<Finding> {
     let (role, copy, advice) = match kv.fence().state {
         FenceState::Frozen(copy) | FenceState::Moved(copy) => {
-            ("source", copy, "if the target is read-only too, run that with --finish or --cancel")
+            ("source", copy, "remove it once its clients use the target. If the target is read-only too, run that with --cancel")
         }
         FenceState::Importing(copy) => (
             "unfinished target",
             copy,
-            "run that with --finish, or remove the target if it has never accepted writes and the source was not restored or recovered",
+            "run that with --cancel. Then remove the target, unless the source was restored or recovered and may lack some of its keys",
         ),
         _ => return None,
     };

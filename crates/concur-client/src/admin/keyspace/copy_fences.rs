@@ -1,15 +1,11 @@
-//! Reads and interprets the fences from which copies and restores learn where a route's keys have gone.
+//! Reads and interprets the fences from which cancellations and restores learn where a route's keys have gone.
 
 use crate::Keyspace;
 use crate::admin::handle::Admin;
-use crate::directory::ClusterView;
 use concur_directory::{RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
-
-/// Every restore and recovery raises the epoch at least this far.
-const RESTORED_EPOCH_MIN: u64 = 1000;
 
 impl Admin {
     /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
@@ -49,14 +45,4 @@ pub(in crate::admin) fn is_in_use(fence: &Fence, others: &BTreeMap<String, Fence
         FenceState::Frozen(copy) => others.values().any(|other| matches!(&other.state, FenceState::Importing(id) if id == copy)),
         state => !state.is_read_only(),
     }
-}
-
-/// Whether a shard accepts writes, and has received no copy.
-pub(in crate::admin) fn is_original(shard: &str, fence: &Fence) -> bool {
-    fence.state == FenceState::Open && origin_of(shard, fence) == RouteOrigin::of_original(shard)
-}
-
-/// Whether a restore or a recovery may have taken a shard back to an earlier fence.
-pub(in crate::admin) fn may_be_restored(view: &ClusterView, shard: &str) -> bool {
-    view.namespace(shard).is_some_and(|namespace| namespace.epoch >= RESTORED_EPOCH_MIN)
 }

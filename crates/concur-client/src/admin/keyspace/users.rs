@@ -7,10 +7,8 @@ use crate::admin::connection::connector::Purpose;
 use crate::admin::connection::routing::Target;
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
-use crate::admin::keyspace::copy_fences::may_be_restored;
 use crate::admin::keyspace::shard_messages::join_namespaces;
 use crate::connection::scope::Scope;
-use crate::directory::ClusterView;
 use crate::{ClientError, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;
@@ -154,92 +152,6 @@ impl KeyspaceAdmin {
         }
         users.differences().iter().for_each(|difference| self.admin.connector.warn(difference));
         Ok(())
-    }
-
-    /// Gives the users and roles of another keyspace's routes, or of one, to the routes with the same prefixes. If the source requires
-    /// credentials, it also removes all others, which the source may have revoked since an earlier call.
-    pub(crate) async fn copy_users_from(&self, source: &Self, prefix: Option<&Bytes>) -> Result {
-        let (mut calls, mut removed) = (Vec::new(), BTreeSet::new());
-        for route in source.map.routes().iter().filter(|route| prefix.is_none_or(|prefix| route.prefix == prefix)) {
-            let (wanted, present) = (source.users_of_route(&route.prefix).await?, self.users_of_route(&route.prefix).await?);
-            wanted.check().map_err(|error| Error::failed(format!("cannot copy the users of {}: {error}", source.name)))?;
-            let wanted = BTreeSet::from_iter(wanted.shards.succeeded.values().flatten());
-            for (shard, mut entries) in present.shards.succeeded {
-                let mut commands = Vec::new();
-                for (entry, command) in take_revoked(&wanted, &mut entries) {
-                    removed.insert(entry.to_string());
-                    commands.push(command);
-                }
-                commands.extend(missing_commands(&wanted, &entries));
-                if !commands.is_empty() {
-                    calls.push((shard.clone(), async move { self.execute(&shard, commands).await }));
-                }
-            }
-        }
-
-        run_all(calls).await.check()?;
-        for entry in removed {
-            self.admin.connector.warn(&format!("{entry} was removed or changed in {}, to match {}", self.name, source.name));
-        }
-        Ok(())
-    }
-
-    /// Gives the damaged shards of a finished copy the users of their route's other shards. If there are none, only a shard without
-    /// authentication gets those of `source`, because they may have been revoked since. A recovered one loses what `source` lacks.
-    /// The `outdated` source shards count only if there are no others.
-    pub(crate) async fn repair_users(
-        &self,
-        view: &ClusterView,
-        source: &Self,
-        prefix: &[u8],
-        damaged: &[String],
-        outdated: &[String],
-    ) -> Result {
-        let mut intact = self.users_of_route(prefix).await?;
-        let mut targets = Vec::from_iter(damaged.iter().filter_map(|shard| intact.shards.succeeded.remove_entry(shard)));
-        let mut protected = Vec::new();
-        if intact.shards.succeeded.is_empty() {
-            protected.extend(targets.extract_if(.., |(_, entries)| entries.contains(&AuthEntry::Enabled)));
-            intact = source.users_of_route(prefix).await?;
-            if !intact.shards.succeeded.keys().all(|shard| outdated.contains(shard)) {
-                intact.shards.succeeded.retain(|shard, _| !outdated.contains(shard));
-            }
-        }
-        if !protected.is_empty() {
-            let (shards, keyspace) = (join_namespaces(protected.iter().map(|(shard, _)| shard.as_str())), &self.name);
-            self.admin
-                .connector
-                .warn(&format!("no users or passwords are copied to {shards}; check `concur auth status --keyspace {keyspace}`"));
-        }
-
-        let mut removed = BTreeSet::new();
-        for (shard, mut entries) in protected.into_iter().filter(|(shard, _)| may_be_restored(view, shard)) {
-            let mut revoked =
-                Vec::from_iter(intact.shards.succeeded.values().flat_map(|kept| take_revoked(&kept.iter().collect(), &mut entries)));
-            revoked.retain(|(_, command)| !matches!(command, AuthCommand::UserChangePassword { .. }));
-            removed.extend(revoked.iter().map(|(entry, _)| entry.to_string()));
-            self.execute(&shard, revoked.into_iter().map(|(_, command)| command).collect()).await?;
-        }
-        for entry in removed {
-            let (prefix, source) = (prefix.escape_ascii(), &source.name);
-            self.admin.connector.warn(&format!("route `{prefix}`: {entry} was removed, because it is missing or different in {source}"));
-        }
-
-        let wanted = BTreeSet::from_iter(intact.shards.succeeded.values().flatten());
-        for (shard, mut entries) in targets {
-            intact.check().map_err(|error| Error::failed(format!("cannot copy the users to {shard}: {error}")))?;
-            let mut commands = Vec::from_iter(take_revoked(&wanted, &mut entries).into_iter().map(|(_, command)| command));
-            commands.extend(missing_commands(&wanted, &entries));
-            self.execute(&shard, commands).await?;
-        }
-        Ok(())
-    }
-
-    /// Asks no other route, whose users may have to stay in another jurisdiction.
-    async fn users_of_route(&self, prefix: &[u8]) -> Result<KeyspaceUsers> {
-        let route = self.map.routes().iter().find(|route| route.prefix == prefix).ok_or_else(|| self.no_route_error())?;
-        let shards = run_all(route.shards.iter().map(|shard| (shard.clone(), self.export_users(shard.clone()))).collect()).await;
-        shards.check().map(|()| KeyspaceUsers { map: self.map.clone(), shards })
     }
 
     /// The users and roles of every shard, or of those that would get this permission.
@@ -443,35 +355,6 @@ fn missing_commands(wanted: &BTreeSet<&AuthEntry>, present: &BTreeSet<AuthEntry>
         AuthCommand::UserGrantRole { name, .. } if password_of(wanted.iter().copied(), &name).is_none() => None,
         command => Some(command),
     }))
-}
-
-/// Removes the entries that a protected source lacks, and returns each with the command that revokes it.
-fn take_revoked(wanted: &BTreeSet<&AuthEntry>, present: &mut BTreeSet<AuthEntry>) -> Vec<(AuthEntry, AuthCommand)> {
-    if !wanted.contains(&AuthEntry::Enabled) {
-        return Vec::new();
-    }
-
-    let mut revoked = Vec::new();
-    for entry in present.clone().into_iter().rev().filter(|entry| !wanted.contains(entry)) {
-        let command = match entry.clone() {
-            AuthEntry::Grant { user, role } => AuthCommand::UserRevokeRole { name: user, role },
-            AuthEntry::Permission { role, key, range_end, .. } => AuthCommand::RoleRevokePermission { name: role, key, range_end },
-            AuthEntry::Role(name) if name != ROOT => AuthCommand::RoleDelete { name },
-            // A user with another password is added again, with its roles.
-            AuthEntry::User { name, .. } if name != ROOT => {
-                present.retain(|other| !matches!(other, AuthEntry::Grant { user, .. } if *user == name));
-                AuthCommand::UserDelete { name }
-            }
-            AuthEntry::User { name, password_hash, .. } if password_hash.starts_with(HASH_PREFIX) => {
-                let password = password_of(wanted.iter().copied(), &name).cloned().unwrap_or_default();
-                AuthCommand::UserChangePassword { name, password }
-            }
-            _ => continue,
-        };
-        present.remove(&entry);
-        revoked.push((entry, command));
-    }
-    revoked
 }
 
 fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {

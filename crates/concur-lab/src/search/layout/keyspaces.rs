@@ -246,8 +246,8 @@ fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<K
     };
     if (route.shards as usize) < space.node_sets {
         let problem = format!("`{name}` has {} shards, and this load needs at least {}", route.shards, space.node_sets);
-        let fix = "leave it out of the scenario to size a new one, rename that, and move the keys with `concur keyspace copy`";
-        return Err(refusal(&problem, "the number of a route's shards never changes", fix));
+        let fix = "raise its `shards` to a multiple of the present number; `concur apply` then grows the route";
+        return Err(refusal(&problem, "the lab keeps the number of shards that the file gives a route", fix));
     }
 
     route.decision_making = Some(candidate.strategy);
