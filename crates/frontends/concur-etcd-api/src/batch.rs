@@ -10,7 +10,7 @@ use crate::{EtcdLimits, gateway};
 use bytes::Bytes;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
 use concur_http::scheduling::response_budget;
-use concur_http::{ResponseCharge, ResponseFuture};
+use concur_http::{ResponseBudget, ResponseCharge, ResponseFuture};
 use concur_kv_grpc::{rejection, rejection_status};
 use concur_kv_service::StoreRequestError;
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -56,13 +56,17 @@ pub(crate) struct BatchService {
 concur_kv_grpc::grpc_service!(
     impl Batches for BatchService {
         async fn run(&self, request: Request<pb::BatchRequest>) -> Result<Response<pb::BatchResponse>, Status> {
-            self.handle_batch(request).await
+            self.handle_batch(request, response_budget().unwrap_or_default()).await
         }
     }
 );
 
 impl BatchService {
-    async fn handle_batch(&self, request: Request<pb::BatchRequest>) -> Result<Response<pb::BatchResponse>, Status> {
+    async fn handle_batch(
+        &self,
+        request: Request<pb::BatchRequest>,
+        connection: ResponseBudget,
+    ) -> Result<Response<pb::BatchResponse>, Status> {
         let (metadata, extensions, pb::BatchRequest { requests, calls }) = request.into_parts();
         if calls.len() > CALLS_MAX || requests.len() > CALLS_MAX {
             return Err(invalid_batch(format!("has more than {CALLS_MAX} calls or requests; split it")));
@@ -78,7 +82,7 @@ impl BatchService {
         self.check_size(&requests, &calls, &headers)?;
 
         // No call starts unless all are valid.
-        let budget = Arc::new(BatchBudget::new(calls.len())?);
+        let budget = Arc::new(BatchBudget::new(connection, calls.len())?);
         let mut pending_calls = Vec::with_capacity(calls.len());
         for call in &calls {
             let request = &requests[call.request as usize];
@@ -182,16 +186,17 @@ impl EncodedRequest {
 
 /// The memory of a batch's responses. They count as unread responses of the connection, because one slow call keeps all the others.
 struct BatchBudget {
+    connection: ResponseBudget,
     used_bytes: AtomicUsize,
     charges: Mutex<Vec<ResponseCharge>>,
 }
 
 impl BatchBudget {
     /// Charges the connection for each call's state and for a small response, before any call starts.
-    fn new(call_count: usize) -> Result<Self, Status> {
-        let charge = response_budget().unwrap_or_default().reserve(call_count * CALL_BYTES);
+    fn new(connection: ResponseBudget, call_count: usize) -> Result<Self, Status> {
+        let charge = connection.reserve(call_count * CALL_BYTES);
         let charge = charge.ok_or_else(|| rejection_status(StoreRequestError::Busy))?;
-        Ok(Self { used_bytes: AtomicUsize::new(0), charges: Mutex::new(vec![charge]) })
+        Ok(Self { connection, used_bytes: AtomicUsize::new(0), charges: Mutex::new(vec![charge]) })
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Status> {
@@ -204,7 +209,7 @@ impl BatchBudget {
             return Err(Status::out_of_range(format!("concur: the responses of a batch exceed {limit} MiB; send this call singly")));
         }
 
-        let charge = response_budget().unwrap_or_default().reserve(bytes).ok_or_else(unread_responses_status)?;
+        let charge = self.connection.reserve(bytes).ok_or_else(unread_responses_status)?;
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.charges.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
         Ok(())
@@ -276,4 +281,45 @@ fn shorten_headers(outcome: &mut Outcome) {
 
 fn invalid_batch(problem: impl std::fmt::Display) -> Status {
     rejection(Reason::Invalid, format!("concur: the batch {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_base::ErrorCause;
+    use concur_proto::cause::CauseMetadata;
+    use futures_util::FutureExt;
+
+    /// The limit of a connection's unread responses.
+    const CONNECTION_BYTES: usize = 512 << 20;
+
+    fn batch_of(call_count: usize) -> Request<pb::BatchRequest> {
+        let requests = vec![pb::CallRequest { method: Some(Method::Range(Default::default())) }];
+        Request::new(pb::BatchRequest { requests, calls: vec![pb::Call::default(); call_count] })
+    }
+
+    #[tokio::test]
+    async fn waiting_batch_counts_towards_its_connection_until_it_ends() {
+        let started_count = Arc::new(AtomicUsize::new(0));
+        let counter = started_count.clone();
+        let never_answer = move |_: http::Request<Body>| -> ResponseFuture {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::pending())
+        };
+        let service = BatchService { limits: EtcdLimits::default(), route: Box::new(never_answer) };
+        let connection = ResponseBudget::default();
+        let _other_responses = connection.reserve(CONNECTION_BYTES - 3 * CALL_BYTES).unwrap();
+
+        let mut waiting = Box::pin(service.handle_batch(batch_of(3), connection.clone()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert_eq!(started_count.load(Ordering::Relaxed), 3);
+
+        let refusal = service.handle_batch(batch_of(1), connection.clone()).await.unwrap_err();
+        assert_eq!(ErrorCause::attached_to(&refusal), Some(ErrorCause::Overloaded));
+        assert_eq!(started_count.load(Ordering::Relaxed), 3, "a refused batch starts no call");
+
+        drop(waiting);
+        assert!(service.handle_batch(batch_of(1), connection).now_or_never().is_none());
+        assert_eq!(started_count.load(Ordering::Relaxed), 4);
+    }
 }
