@@ -37,8 +37,8 @@ impl Membership {
                 return self.propose_staggered(Change::Raise { level }, "feature level raised", components, out);
             }
             // Only the first epoch of a history is derived independently by each member.
-            let needs_confirmation = self.needs_confirmation || cx.settings.configuration.is_provisional;
-            if needs_confirmation && cx.epoch() == cx.settings.configuration.history {
+            let is_first_epoch = cx.epoch() == cx.settings.configuration.history;
+            if cx.settings.configuration.is_provisional || (self.needs_confirmation && is_first_epoch) {
                 return self.propose_staggered(Change::Confirm, "configuration confirmed", components, out);
             }
             if let Some(regions) = unrecorded_regions(components.group) {
