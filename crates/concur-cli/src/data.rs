@@ -4,6 +4,8 @@ pub(crate) mod defrag;
 pub(crate) mod history;
 pub(crate) mod kv;
 pub(crate) mod lease;
+pub(crate) mod listing_file;
+pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod point;

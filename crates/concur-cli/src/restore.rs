@@ -6,10 +6,10 @@ pub(crate) mod export;
 pub(crate) mod import;
 
 use crate::audit::evidence::timestamp;
-use crate::backup::files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
+use crate::backup::files::{BackupReaderArgs, input_failure, parse_renaming, remove_temporary_files_on_signal};
 use crate::backup::storage::LocationParser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
-use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::{ArgGroup, Args};
 use concur_backup::BackupLocation;
@@ -17,16 +17,18 @@ use concur_client::admin::{PlannedRestore, RestoreOptions, RestoreReport, SavedB
 use concur_client::directory::DirectoryRequest;
 use concur_directory::shard_names::fold_shard_messages;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Bring a namespace, a keyspace or everything back from a backup into the running cluster
 ///
 /// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new.
+///
+/// A snapshot file of etcd goes into the named namespace. A new one keeps etcd's revisions, and an existing one keeps its placement.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("target").args(["name", "keyspace", "all"]).required(true).multiple(true))]
 pub(crate) struct RestoreArgs {
-    /// Name of the namespace in the backup
+    /// Name of the namespace in the backup, or of the one that gets etcd's snapshot
     name: Option<String>,
     /// Restore every namespace, and the regions and operators
     #[arg(long, conflicts_with_all = ["name", "new_name"])]
@@ -34,7 +36,7 @@ pub(crate) struct RestoreArgs {
     /// Restore this keyspace's shards and routes
     #[arg(long, conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
     keyspace: Option<String>,
-    /// URL, directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
+    /// URL, directory or tar file that `concur backup save` wrote, etcd's snapshot file, or `-` for standard input; repeat it for several backups
     #[arg(long, required_unless_present = "accept_gaps", value_parser = LocationParser, value_name = "BACKUP")]
     from: Vec<BackupLocation>,
     /// Restore nothing, but accept what earlier restores have not brought back, so that `concur status` no longer reports it
@@ -89,6 +91,14 @@ impl RestoreArgs {
         remove_temporary_files_on_signal();
         let mut options = self.reader.download_options();
         (options.namespace, options.keyspace) = (self.name.clone().filter(|_| !self.all), self.keyspace.clone());
+        let etcd_file = self.from.iter().find_map(|location| match location {
+            BackupLocation::Path(path) if SavedBackup::is_etcd_snapshot(path) => Some(path.clone()),
+            _ => None,
+        });
+        if let Some(path) = etcd_file {
+            return self.restore_from_etcd(&path, options.spool_bytes_max);
+        }
+
         let backups = self.reader.open(&self.from, &options, false)?;
         for (location, backup) in self.from.iter().zip(&backups) {
             if let Some((_, BackupLocation::LATEST)) = location.split() {
@@ -96,6 +106,18 @@ impl RestoreArgs {
             }
         }
         block_on(self.restore(backups))
+    }
+
+    fn restore_from_etcd(mut self, path: &Path, spool_bytes_max: Option<u64>) -> CliResult {
+        // The file names no namespace, so either argument can.
+        self.name = self.new_name.take().or(self.name);
+        let Some(name) = self.name.as_ref().filter(|_| self.from.len() == 1) else {
+            let message = format!("etcd's snapshot goes into one namespace: run `concur restore NAME --from {}`", path.display());
+            return Err(Failure::new(ExitStatus::UsageError, message));
+        };
+
+        let backup = SavedBackup::from_etcd_snapshot(path, name, spool_bytes_max).map_err(input_failure)?;
+        block_on(self.restore(vec![backup]))
     }
 
     async fn accept(self) -> CliResult {
@@ -137,8 +159,12 @@ impl RestoreArgs {
             Box::pin(admin.restore(&backups, &options)).await?
         };
 
-        let to_text = if self.is_preview { preview_text } else { restored_text };
-        self.output.print(&report_json(&report, self.is_preview), |_| to_text(&report, &options))?;
+        // No application has opened a namespace that has got a new name.
+        let has_new_name = options.new_name.is_some() || backups.iter().any(SavedBackup::is_from_etcd);
+        self.output.print(&report_json(&report, self.is_preview), |_| match self.is_preview {
+            true => preview_text(&report, &options),
+            false => restored_text(&report, has_new_name && !options.replace),
+        })?;
 
         let outcome = if self.is_preview { "would not be restored" } else { "is not restored" };
         let failures = report.failed.iter().map(|(name, error)| (name.as_str(), format!("{name} {outcome}: {error}")));
@@ -167,13 +193,11 @@ fn report_json(report: &RestoreReport, is_preview: bool) -> Value {
     value
 }
 
-fn restored_text(report: &RestoreReport, options: &RestoreOptions) -> String {
+fn restored_text(report: &RestoreReport, is_new_copy: bool) -> String {
     let lines = report.restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
     let mut text: String = lines.chain(report.operators.iter().map(|name| format!("restored the operator {name}\n"))).collect();
     text += &revived_users_text(report, "returned");
 
-    // No application has opened a new copy under another name.
-    let is_new_copy = options.new_name.is_some() && !options.replace;
     if !report.restored.is_empty() && !is_new_copy {
         text += concur_backup::EFFECT_ON_APPLICATIONS;
         text += "applications that ran while their namespace was missing, or was created again, may also need a restart\n";

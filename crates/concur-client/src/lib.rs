@@ -101,4 +101,5 @@ pub use revert::RevertPlan;
 pub use store::Store;
 pub use store::cache::{Cache, CacheOptions, Cached};
 pub use store::undelete::Undeleted;
+pub use transaction::{ExistingKeys, LoadEntry, LoadError, Loaded};
 pub use transaction::{Transaction, TransactionEntry, TransactionOutcome, TransactionView};

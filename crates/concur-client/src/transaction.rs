@@ -6,6 +6,7 @@ mod entries;
 pub(crate) mod function;
 pub(crate) mod function_run;
 mod guarded;
+mod load;
 mod read_batch;
 mod reservations;
 mod ticket;
@@ -14,6 +15,7 @@ mod write_claims;
 
 pub use entries::TransactionEntry;
 pub(crate) use guarded::commit_guarded;
+pub use load::{ExistingKeys, LoadEntry, LoadError, Loaded};
 pub(crate) use ticket::Ticket;
 pub use view::TransactionView;
 pub(crate) use write_claims::WriteClaims;

@@ -3,6 +3,7 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::history::NativeTarget;
 use crate::data::lease::parse_ttl;
+use crate::data::load::StoreArgs;
 use crate::data::point::{PointArg, describe_point, format_point, parse_point};
 use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use crate::data::undelete::undo_note;
@@ -12,13 +13,14 @@ use bytes::Bytes;
 use clap::Args;
 use concur_base::helpers::pluralise;
 use concur_base::{Level, ReadToken};
-use concur_client::admin;
 use concur_client::kv::{DeleteRange, DeleteReply, HistoryPoint, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
+use concur_client::{ExistingKeys, admin};
 use concur_kv_api::Listing;
 use concur_kv_api::backend::{self, Backend, at_level};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Read a key, or a range of keys
@@ -82,7 +84,7 @@ impl GetArgs {
             if self.value_only {
                 print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1)?;
             } else {
-                self.print(&response, stamp.as_ref(), at.as_ref())?;
+                self.print(&response, stamp.as_ref(), at.as_ref()).await?;
             }
             if response.more && !self.count_only {
                 self.output.note_limit("keys");
@@ -121,9 +123,16 @@ impl GetArgs {
         Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
     }
 
-    fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>, at: Option<&HistoryPoint>) -> CliResult {
+    async fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>, at: Option<&HistoryPoint>) -> CliResult {
+        let store_args = StoreArgs { data_args: &self.data_args, connect_args: &self.connect_args };
+        let kvs = match self.output.format {
+            Format::Json | Format::Yaml => {
+                store_args.listed_keys_json(&response.kvs, self.level.unwrap_or(Level::Strong), self.keys_only).await
+            }
+            Format::Table | Format::Wide => Vec::new(),
+        };
         let mut value = json!({
-            "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
+            "kvs": kvs,
             "count": response.count,
             "more": response.more,
             "stamp": stamp.map(Stamp::to_json),
@@ -159,11 +168,12 @@ fn key_values_text(kvs: &[KeyValue], is_wide: bool) -> String {
     table.render()
 }
 
-/// Write a key
+/// Write a key, or load the keys that `concur get -o json` has printed
 #[derive(Debug, Args)]
 pub(crate) struct PutArgs {
     /// Key to write
-    key: OsString,
+    #[arg(required_unless_present = "from")]
+    key: Option<OsString>,
     /// Value to write; one that looks like a flag follows `--` [default: read from standard input]
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
@@ -176,6 +186,12 @@ pub(crate) struct PutArgs {
     /// Also print the previous value
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
+    /// Load the keys, values and TTLs in this file from `concur get -o json`, or `-` for standard input
+    #[arg(long, conflicts_with_all = ["key", "ttl", "lease"], value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Let --from replace the keys that exist with other values
+    #[arg(long, requires = "from", conflicts_with = "key")]
+    overwrite: bool,
     #[command(flatten)]
     data_args: DataArgs,
     #[command(flatten)]
@@ -186,6 +202,12 @@ pub(crate) struct PutArgs {
 
 impl PutArgs {
     pub(crate) fn run(self) -> CliResult {
+        if let Some(path) = &self.from {
+            let existing = if self.overwrite { ExistingKeys::Overwrite } else { ExistingKeys::Refuse };
+            return StoreArgs { data_args: &self.data_args, connect_args: &self.connect_args }.load(path, existing, &self.output);
+        }
+
+        let key = self.key.as_deref().unwrap_or_default().as_encoded_bytes();
         let value = match &self.value {
             // Many commands read standard input for `-`, so a pipe's data would be lost.
             Some(value) if value == "-" && !std::env::args_os().any(|argument| argument == "--") => {
@@ -195,11 +217,11 @@ impl PutArgs {
                 ));
             }
             Some(value) => value.as_encoded_bytes().to_vec(),
-            None => read_value(self.key.as_encoded_bytes())?,
+            None => read_value(key)?,
         };
 
         block_on(async {
-            let key = self.key.as_encoded_bytes().to_vec().into();
+            let key = key.to_vec().into();
             if let Some(ttl_s) = self.ttl {
                 return self.put_with_ttl(key, value.into(), ttl_s.unsigned_abs()).await;
             }

@@ -39,7 +39,8 @@ impl Admin {
     ///
     /// A store that returns to its own backup keeps its present users, unless no copy of it is reachable, or
     /// [`RestoreOptions::revive_users`] is set. A store keeps its history only under a [new name](RestoreOptions::new_name) that the cluster
-    /// has never had, and if the cluster has saved the backup since its directory was last recovered.
+    /// has never had, and if the cluster has saved the backup since its directory was last recovered. [etcd's
+    /// snapshot](SavedBackup::from_etcd_snapshot) keeps its revisions under any name that the cluster has never had.
     ///
     /// # Errors
     ///
@@ -109,7 +110,8 @@ impl Admin {
             let is_backup_listed =
                 is_own_backup && entry.group_id().zip(backup_id).is_some_and(|(group, id)| history.lists_backup(group, id));
             // Only the audit log knows under which names clients may have seen the backup's revisions.
-            let is_in_log = is_backup_listed || (is_own_backup && source.manifest.audit_entries == 0);
+            let is_from_etcd = source.is_from_etcd();
+            let is_in_log = is_backup_listed || is_from_etcd || (is_own_backup && source.manifest.audit_entries == 0);
             let knows_all_names = is_in_log && history.first_lost_period_after(source.manifest.time_ms).is_none();
             RestorePlan {
                 name,
@@ -120,7 +122,8 @@ impl Admin {
                 replaced,
                 is_rollback,
                 keeps_users: is_rollback && !options.revive_users,
-                keeps_history: knows_all_names && replaced.is_none() && *name != entry.name,
+                keeps_history: knows_all_names && replaced.is_none() && (*name != entry.name || is_from_etcd),
+                is_from_etcd,
                 copied_from,
                 has_unknown_source,
                 is_backup_listed,
@@ -370,6 +373,13 @@ impl Admin {
             update.settings = namespace.spec.settings.or(&plan.settings());
             if let Err(error) = self.send(DirectoryRequest::update_namespace(name, update).reviewed()).await {
                 report.warn(self, &format!("{name} lacks its saved settings: {error}"));
+            }
+        }
+        if let Some(history_ms) = plan.lasting_history_ms() {
+            let mut update = NamespaceUpdate::default();
+            update.settings.history_ms = Some(history_ms);
+            if let Err(error) = self.send(DirectoryRequest::update_namespace(name, update).reviewed()).await {
+                report.warn(self, &format!("{name} lacks the cluster's default `history`: {error}"));
             }
         }
         plan.warnings(&namespace, summary).iter().for_each(|warning| report.warn(self, warning));

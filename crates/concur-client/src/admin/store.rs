@@ -5,3 +5,4 @@ pub(super) mod defragmentation;
 pub(super) mod etcd_kv;
 pub(super) mod etcd_leases;
 pub(super) mod etcd_watch;
+mod remaining_ttls;

@@ -2,13 +2,15 @@
 //!
 //! `saved` opens and verifies one backup, and `archive` is its form as a stream. `merge` combines several for a restore, and `retention`
 //! chooses old ones for `removal`. A `series` keeps compressed and encrypted backups in a `storage`:
-//! `upload` writes one, `listing` finds it, and `stored` reads it. `history` finds the changes that a series lacks.
+//! `upload` writes one, `listing` finds it, and `stored` reads it. `history` finds the changes that a series lacks. `etcd_snapshot` makes a
+//! backup from etcd's file.
 
 #[expect(clippy::module_inception)]
 mod archive;
 mod consistency;
 mod encryption;
 mod erasures;
+mod etcd_snapshot;
 mod history;
 mod index;
 mod listing;

@@ -11,7 +11,7 @@
 
 mod backup;
 pub(crate) mod engine_sink;
-mod etcd;
+pub(crate) mod etcd;
 pub(crate) mod inspection;
 mod installation;
 mod machine_state;

@@ -26,6 +26,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) keeps_users: bool,
     /// Whether a store should keep its history. The cluster agrees unless it has had the name.
     pub(super) keeps_history: bool,
+    /// Whether it comes from etcd's snapshot.
+    pub(super) is_from_etcd: bool,
     /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
     pub(super) copied_from: Option<GroupId>,
     /// Whether it may be a copy of one of this cluster's namespaces, although the backup does not show that.
@@ -105,7 +107,7 @@ impl RestorePlan<'_> {
     /// What the operator may not expect of the restored namespace.
     pub(super) fn warnings(&self, restored: &NamespaceView, summary: &concur_backup::Summary) -> Vec<String> {
         let (name, saved_name, mut warnings) = (self.name, &self.entry.name, Vec::new());
-        if summary.has_own_root_password() && !self.is_rollback && !restored.is_primary {
+        if summary.has_own_root_password() && !self.is_rollback && !restored.is_primary && !self.is_from_etcd {
             let (flag, name) = concur_directory::keyspace_of_shard(name).map_or(("-n", name), |keyspace| ("--keyspace", keyspace));
             warnings.push(format!(
                 "`root` of {name} was saved with a password, perhaps an old one of the operator; see `concur user passwd root {flag} {name}`"
@@ -127,7 +129,18 @@ impl RestorePlan<'_> {
             };
             warnings.push(format!("{name} lacks the backup's history, because {reason}"));
         }
+        if self.is_from_etcd && !has_kept_history {
+            warnings.push(format!(
+                "{name} continues at a higher revision and without etcd's old versions, because its name may have been used"
+            ));
+        }
         warnings
+    }
+
+    /// The cluster's default `history`, for a new namespace from etcd. Unlike a copy that is made to be read, it must not keep its
+    /// history for ever.
+    pub(super) fn lasting_history_ms(&self) -> Option<u64> {
+        self.cluster.namespace("default")?.spec.settings.history_ms.filter(|_| self.is_from_etcd && self.keeps_history)
     }
 
     /// The planner of the namespace's placement. If the backup has none, it gets as many of the default replicas as fit.

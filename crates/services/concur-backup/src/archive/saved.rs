@@ -22,6 +22,7 @@ pub struct SavedBackup {
     /// Its manifest.
     pub manifest: Manifest,
     pub(super) directory: PathBuf,
+    pub(super) is_from_etcd: bool,
     pub(super) _temporary_directory: Option<StagingArea>,
 }
 
@@ -39,7 +40,7 @@ impl SavedBackup {
         if !path.is_dir() {
             return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?, None);
         }
-        Ok(Self { name, manifest: Manifest::read(path)?.0, directory: path.to_owned(), _temporary_directory: None })
+        Ok(Self { name, manifest: Manifest::read(path)?.0, directory: path.to_owned(), is_from_etcd: false, _temporary_directory: None })
     }
 
     /// Like [`open`](Self::open), for a node that may run under systemd.
@@ -71,7 +72,7 @@ impl SavedBackup {
         let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
         let (manifest, _) =
             archive::unpack(stream, &directory, bytes_max).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
-        Ok(Self { name: name.into(), manifest, directory, _temporary_directory: Some(temporary) })
+        Ok(Self { name: name.into(), manifest, directory, is_from_etcd: false, _temporary_directory: Some(temporary) })
     }
 
     /// The default limit on a stream's temporary files: half of the free space in [`std::env::temp_dir`].

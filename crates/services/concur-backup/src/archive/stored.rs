@@ -106,7 +106,13 @@ impl StoredBackup {
         std::fs::create_dir(&directory)?;
 
         self.download_files(&directory, options, options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max))?;
-        Ok(SavedBackup { name: self.location(), manifest: Manifest::read(&directory)?.0, directory, _temporary_directory: Some(temporary) })
+        Ok(SavedBackup {
+            name: self.location(),
+            manifest: Manifest::read(&directory)?.0,
+            directory,
+            is_from_etcd: false,
+            _temporary_directory: Some(temporary),
+        })
     }
 
     /// Downloads it into an empty or absent directory, and returns the names of the files. Repeating the call changes nothing.

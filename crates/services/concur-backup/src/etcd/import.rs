@@ -20,6 +20,9 @@ use std::io::{Read, Seek, SeekFrom};
 /// The offset of the magic number in a bbolt meta page.
 const MAGIC_OFFSET: usize = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+/// A higher term in etcd's format was exported in an epoch from the clock. The restored group's term gets such an epoch again, and as its
+/// base the term would overflow the Raft index.
+const IMPORTED_TERM_MAX: u64 = 1 << 24;
 
 /// An error in reading an etcd snapshot file.
 #[derive(thiserror::Error)]
@@ -213,6 +216,11 @@ impl<'a, R: Read + Seek> Importer<'a, R> {
 }
 
 impl Summary {
+    /// The term above which the restored group's terms continue.
+    pub(crate) fn term_base(&self) -> u64 {
+        if self.term <= IMPORTED_TERM_MAX { self.term } else { 0 }
+    }
+
     /// Returns the version to import, or `None` if compaction removes it.
     fn filter_version(&self, index: usize, mut version: PortableVersion) -> Option<PortableVersion> {
         let flags = self.version_flags.get(index).filter(|flags| flags.is_recent || flags.is_base)?;

@@ -12,7 +12,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
 /// Whether the file starts like an etcd snapshot.
-pub(super) fn is_etcd_snapshot(file: &mut File) -> std::io::Result<bool> {
+pub(crate) fn is_etcd_snapshot(file: &mut File) -> std::io::Result<bool> {
     let mut prefix = Vec::new();
     file.take(32).read_to_end(&mut prefix)?;
     file.seek(SeekFrom::Start(0))?;

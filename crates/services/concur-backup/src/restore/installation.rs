@@ -31,10 +31,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// A higher term in etcd's format was exported in an epoch from the clock. The restored group's term gets such an epoch again, and as its
-/// base the term would overflow the Raft index.
-const IMPORTED_TERM_MAX: u64 = 1 << 24;
-
 /// The result of a restore for one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredNamespace {
@@ -279,8 +275,8 @@ impl RestorePlan<'_> {
         initial.allowed_regions = file.and_then(|file| file.allowed_regions.clone()).or(initial.allowed_regions);
         let (last_epoch, last_term) = match file.map(|file| &file.info) {
             Some(SnapshotInfo::Concur(summary)) => (summary.configuration.epoch, summary.configuration.term_base),
-            Some(SnapshotInfo::Etcd(summary)) if summary.term <= IMPORTED_TERM_MAX => (Epoch(0), summary.term),
-            Some(SnapshotInfo::Etcd(_)) | None => (Epoch(0), 0),
+            Some(SnapshotInfo::Etcd(summary)) => (Epoch(0), summary.term_base()),
+            None => (Epoch(0), 0),
         };
         let first = begin_history(initial, last_epoch, last_term, Epoch(self.file_options.epoch_min));
 
