@@ -27,6 +27,7 @@ mod life_cycle;
 mod local_reads;
 mod log_privacy;
 mod machines;
+mod moving_data;
 mod node_list;
 mod online_recovery;
 mod online_restore;

@@ -1,6 +1,8 @@
+import functools
 import itertools
 import json
 import os
+import subprocess
 
 import concurdb
 import pytest
@@ -218,13 +220,25 @@ def test_idle_cursor_advances_and_a_compacted_one_fails(players, writer):
         next(players.watch(prefix="eu/idle", cursor=first))
 
 
+def store_moved_fence(address, shard, copy):
+    """Leaves a shard as the source of a finished `keyspace copy` of release 0.1.2. The JSON API lacks that command."""
+    # The header, no sender or store, `AdvanceFence` from token 0 to 1, the state `Moved`, and an empty transaction.
+    command = bytes([1, 17, 0, 0, 0, 13, 0, 1, 1, 4, len(copy)]) + copy.encode() + bytes(3)
+    request = bytes([0x0A, len(shard)]) + shard.encode() + bytes([0x22, len(command)]) + command
+    curl = ["curl", "-sS", "--noproxy", "*", "--http2-prior-knowledge", "-H", "content-type: application/grpc", "--data-binary", "@-"]
+    frame = len(request).to_bytes(5) + request
+    reply = subprocess.run([*curl, f"http://{address}/concur.v1.Concur/Execute"], input=frame, capture_output=True, check=True)
+    return copy.encode() in reply.stdout
+
+
 @pytest.fixture(scope="module")
-def copied(shared_cluster, shared_node):
+def copied(shared_node):
     with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS) as cluster:
-        for name in ("copied", "copy"):
-            cluster.create_keyspace(name)
-            cluster.add_route(name, "", shards=2, replicas=1)
-        shared_cluster.run("keyspace copy copied copy --finish")
+        cluster.create_keyspace("copied")
+        cluster.add_route("copied", "", shards=2, replicas=1)
+        for shard in cluster.namespaces():
+            if shard.name.startswith("copied."):
+                wait_for("the fence", functools.partial(store_moved_fence, shared_node.target, shard.name, "copied copy"))
         yield cluster.keyspace("copied")
 
 
