@@ -10,6 +10,7 @@
 mod desired;
 mod error;
 mod export;
+mod growth;
 mod json;
 mod latency;
 mod leaders;
@@ -25,6 +26,7 @@ mod text;
 pub use concur_directory::apply::{Action, Consent, PlannedChange, Risk, Step, Subject};
 use concur_directory::apply::{ChangePlan, ClusterSpec, Replica, Rollout, StartRollout, forecast_moves, plan_changes};
 pub use error::Error;
+pub use growth::GrowthCost;
 pub use latency::{LatencyChange, WriteLatency};
 pub use moves::Move;
 pub use observed::Observed;
@@ -44,6 +46,8 @@ pub struct Plan {
     pub changes: Vec<PlannedChange>,
     /// The predicted write latencies of each changed namespace and route.
     pub latencies: Vec<LatencyChange>,
+    /// What each growth of a route needs of the nodes.
+    pub growth_costs: Vec<GrowthCost>,
     /// The moves that the cluster will make by itself, also for the nodes that the system adds or omits. They are no differences. Below
     /// feature level 8, none are predicted.
     pub moves: Vec<Move>,
@@ -131,6 +135,7 @@ pub fn plan(desired: &System, observed: &Observed) -> Result<Plan, Error> {
     Ok(Plan {
         changes: approved.changes.clone(),
         latencies: approved.changes.iter().filter_map(|change| LatencyChange::predict(change, desired, &observed.view)).collect(),
+        growth_costs: approved.changes.iter().filter_map(|change| GrowthCost::predict(change, observed)).collect(),
         moves: moves::predict_moves(&forecast.moves, desired),
         unmanaged: approved.unmanaged.clone(),
         node_differences,
@@ -173,6 +178,10 @@ impl Plan {
     /// Returns the predicted write latencies of a changed namespace or route.
     pub fn latency(&self, subject: &Subject) -> Option<&LatencyChange> {
         self.latencies.iter().find(|latency| latency.subject == *subject)
+    }
+
+    fn growth_cost(&self, subject: &Subject) -> Option<&GrowthCost> {
+        self.growth_costs.iter().find(|cost| cost.subject == *subject)
     }
 
     /// Returns the system that the plan leads to.

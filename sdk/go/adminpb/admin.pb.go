@@ -1129,6 +1129,126 @@ func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
 	return file_concur_admin_proto_rawDescGZIP(), []int{80, 0}
 }
 
+type Growth_Stage int32
+
+const (
+	Growth_STAGE_UNSPECIFIED Growth_Stage = 0
+	// The route's shards are the parents, which copy their keys.
+	Growth_STAGE_COPYING Growth_Stage = 1
+	// The route's shards are the parents, and the children will be removed.
+	Growth_STAGE_CANCELLING Growth_Stage = 2
+	// The route's shards are the children. Each parent seals itself, and opens its children.
+	Growth_STAGE_SWITCHED Growth_Stage = 3
+)
+
+// Enum value maps for Growth_Stage.
+var (
+	Growth_Stage_name = map[int32]string{
+		0: "STAGE_UNSPECIFIED",
+		1: "STAGE_COPYING",
+		2: "STAGE_CANCELLING",
+		3: "STAGE_SWITCHED",
+	}
+	Growth_Stage_value = map[string]int32{
+		"STAGE_UNSPECIFIED": 0,
+		"STAGE_COPYING":     1,
+		"STAGE_CANCELLING":  2,
+		"STAGE_SWITCHED":    3,
+	}
+)
+
+func (x Growth_Stage) Enum() *Growth_Stage {
+	p := new(Growth_Stage)
+	*p = x
+	return p
+}
+
+func (x Growth_Stage) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Growth_Stage) Descriptor() protoreflect.EnumDescriptor {
+	return file_concur_admin_proto_enumTypes[17].Descriptor()
+}
+
+func (Growth_Stage) Type() protoreflect.EnumType {
+	return &file_concur_admin_proto_enumTypes[17]
+}
+
+func (x Growth_Stage) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Growth_Stage.Descriptor instead.
+func (Growth_Stage) EnumDescriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{124, 0}
+}
+
+type ParentProgress_Phase int32
+
+const (
+	// It has not begun, or has not reported yet.
+	ParentProgress_PHASE_UNSPECIFIED ParentProgress_Phase = 0
+	ParentProgress_PHASE_REFUSED     ParentProgress_Phase = 1
+	ParentProgress_PHASE_COPYING     ParentProgress_Phase = 2
+	ParentProgress_PHASE_CAUGHT_UP   ParentProgress_Phase = 3
+	// One of its children is still closed.
+	ParentProgress_PHASE_SEALED ParentProgress_Phase = 4
+	// All its children are open.
+	ParentProgress_PHASE_OPENED ParentProgress_Phase = 5
+	// It has stopped copying for a cancelled growth.
+	ParentProgress_PHASE_DROPPED ParentProgress_Phase = 6
+)
+
+// Enum value maps for ParentProgress_Phase.
+var (
+	ParentProgress_Phase_name = map[int32]string{
+		0: "PHASE_UNSPECIFIED",
+		1: "PHASE_REFUSED",
+		2: "PHASE_COPYING",
+		3: "PHASE_CAUGHT_UP",
+		4: "PHASE_SEALED",
+		5: "PHASE_OPENED",
+		6: "PHASE_DROPPED",
+	}
+	ParentProgress_Phase_value = map[string]int32{
+		"PHASE_UNSPECIFIED": 0,
+		"PHASE_REFUSED":     1,
+		"PHASE_COPYING":     2,
+		"PHASE_CAUGHT_UP":   3,
+		"PHASE_SEALED":      4,
+		"PHASE_OPENED":      5,
+		"PHASE_DROPPED":     6,
+	}
+)
+
+func (x ParentProgress_Phase) Enum() *ParentProgress_Phase {
+	p := new(ParentProgress_Phase)
+	*p = x
+	return p
+}
+
+func (x ParentProgress_Phase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ParentProgress_Phase) Descriptor() protoreflect.EnumDescriptor {
+	return file_concur_admin_proto_enumTypes[18].Descriptor()
+}
+
+func (ParentProgress_Phase) Type() protoreflect.EnumType {
+	return &file_concur_admin_proto_enumTypes[18]
+}
+
+func (x ParentProgress_Phase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ParentProgress_Phase.Descriptor instead.
+func (ParentProgress_Phase) EnumDescriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{125, 0}
+}
+
 type RequestRecord_Outcome int32
 
 const (
@@ -1163,11 +1283,11 @@ func (x RequestRecord_Outcome) String() string {
 }
 
 func (RequestRecord_Outcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_concur_admin_proto_enumTypes[17].Descriptor()
+	return file_concur_admin_proto_enumTypes[19].Descriptor()
 }
 
 func (RequestRecord_Outcome) Type() protoreflect.EnumType {
-	return &file_concur_admin_proto_enumTypes[17]
+	return &file_concur_admin_proto_enumTypes[19]
 }
 
 func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
@@ -1176,7 +1296,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{134, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{138, 0}
 }
 
 type Rejection struct {
@@ -2005,7 +2125,11 @@ type ReplicaStatus struct {
 	// The size of the node's state file.
 	DiskBytes uint64 `protobuf:"varint,25,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	// Absent unless the namespace is a store that records the times of its revisions.
-	History       *RetainedHistory `protobuf:"bytes,26,opt,name=history,proto3" json:"history,omitempty"`
+	History *RetainedHistory `protobuf:"bytes,26,opt,name=history,proto3" json:"history,omitempty"`
+	// Whether it has a user or a role other than `root`. Absent if the kind of namespace has no users, or the release does not report it.
+	HasOwnUsers *bool `protobuf:"varint,27,opt,name=has_own_users,json=hasOwnUsers,proto3,oneof" json:"has_own_users,omitempty"`
+	// The number of a store's keys; 0 for another kind of namespace.
+	KeyCount      uint64 `protobuf:"varint,28,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2220,6 +2344,20 @@ func (x *ReplicaStatus) GetHistory() *RetainedHistory {
 		return x.History
 	}
 	return nil
+}
+
+func (x *ReplicaStatus) GetHasOwnUsers() bool {
+	if x != nil && x.HasOwnUsers != nil {
+		return *x.HasOwnUsers
+	}
+	return false
+}
+
+func (x *ReplicaStatus) GetKeyCount() uint64 {
+	if x != nil {
+		return x.KeyCount
+	}
+	return 0
 }
 
 // How much history a store has.
@@ -10318,7 +10456,10 @@ type RouteLocation struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// By index. A shard that is being created or restored has only its name.
-	Shards        []*LocateResponse `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
+	Shards []*LocateResponse `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
+	// The routes from which this one has grown, the oldest first. A shard's parent is the shard of the previous route whose index equals its
+	// own modulo that route's number of shards.
+	EarlierRoutes []*EarlierRoute `protobuf:"bytes,3,rep,name=earlier_routes,json=earlierRoutes,proto3" json:"earlier_routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10367,6 +10508,67 @@ func (x *RouteLocation) GetShards() []*LocateResponse {
 	return nil
 }
 
+func (x *RouteLocation) GetEarlierRoutes() []*EarlierRoute {
+	if x != nil {
+		return x.EarlierRoutes
+	}
+	return nil
+}
+
+type EarlierRoute struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespaces, by index.
+	Shards []string `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	// Whether they still exist. They are sealed, or about to be, and are removed ten minutes after all their children have opened.
+	IsPresent     bool `protobuf:"varint,2,opt,name=is_present,json=isPresent,proto3" json:"is_present,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EarlierRoute) Reset() {
+	*x = EarlierRoute{}
+	mi := &file_concur_admin_proto_msgTypes[121]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EarlierRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EarlierRoute) ProtoMessage() {}
+
+func (x *EarlierRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[121]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EarlierRoute.ProtoReflect.Descriptor instead.
+func (*EarlierRoute) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+}
+
+func (x *EarlierRoute) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *EarlierRoute) GetIsPresent() bool {
+	if x != nil {
+		return x.IsPresent
+	}
+	return false
+}
+
 type Keyspace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -10377,7 +10579,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10389,7 +10591,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10402,7 +10604,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Keyspace) GetName() string {
@@ -10426,16 +10628,22 @@ type Route struct {
 	Shards       []string `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
 	Jurisdiction *string  `protobuf:"bytes,3,opt,name=jurisdiction,proto3,oneof" json:"jurisdiction,omitempty"`
 	Regions      []string `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
-	// The number of shards that have started, and have confirmed the route's present state.
-	ReadyCount    uint32 `protobuf:"varint,5,opt,name=ready_count,json=readyCount,proto3" json:"ready_count,omitempty"`
-	IsRemoving    bool   `protobuf:"varint,6,opt,name=is_removing,json=isRemoving,proto3" json:"is_removing,omitempty"`
+	// The number of shards that have started, have confirmed the route's present state, and are not closed for a growth.
+	ReadyCount uint32 `protobuf:"varint,5,opt,name=ready_count,json=readyCount,proto3" json:"ready_count,omitempty"`
+	IsRemoving bool   `protobuf:"varint,6,opt,name=is_removing,json=isRemoving,proto3" json:"is_removing,omitempty"`
+	// Present until a growth has removed the old shards or, after a cancellation, the new ones.
+	Growth *Growth `protobuf:"bytes,7,opt,name=growth,proto3" json:"growth,omitempty"`
+	// Why the latest growth was cancelled, if it was.
+	Cancellation *string `protobuf:"bytes,8,opt,name=cancellation,proto3,oneof" json:"cancellation,omitempty"`
+	// As in RouteLocation.
+	EarlierRoutes []*EarlierRoute `protobuf:"bytes,9,rep,name=earlier_routes,json=earlierRoutes,proto3" json:"earlier_routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10447,7 +10655,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10460,7 +10668,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -10505,6 +10713,160 @@ func (x *Route) GetIsRemoving() bool {
 	return false
 }
 
+func (x *Route) GetGrowth() *Growth {
+	if x != nil {
+		return x.Growth
+	}
+	return nil
+}
+
+func (x *Route) GetCancellation() string {
+	if x != nil && x.Cancellation != nil {
+		return *x.Cancellation
+	}
+	return ""
+}
+
+func (x *Route) GetEarlierRoutes() []*EarlierRoute {
+	if x != nil {
+		return x.EarlierRoutes
+	}
+	return nil
+}
+
+// A route's old shards, the parents, hand their keys to its new ones, the children.
+type Growth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Stage Growth_Stage           `protobuf:"varint,1,opt,name=stage,proto3,enum=concur.admin.v1.Growth_Stage" json:"stage,omitempty"`
+	// The namespaces, by index.
+	Parents  []string `protobuf:"bytes,2,rep,name=parents,proto3" json:"parents,omitempty"`
+	Children []string `protobuf:"bytes,3,rep,name=children,proto3" json:"children,omitempty"`
+	// One for each parent.
+	Progress      []*ParentProgress `protobuf:"bytes,4,rep,name=progress,proto3" json:"progress,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Growth) Reset() {
+	*x = Growth{}
+	mi := &file_concur_admin_proto_msgTypes[124]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Growth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Growth) ProtoMessage() {}
+
+func (x *Growth) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[124]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Growth.ProtoReflect.Descriptor instead.
+func (*Growth) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{124}
+}
+
+func (x *Growth) GetStage() Growth_Stage {
+	if x != nil {
+		return x.Stage
+	}
+	return Growth_STAGE_UNSPECIFIED
+}
+
+func (x *Growth) GetParents() []string {
+	if x != nil {
+		return x.Parents
+	}
+	return nil
+}
+
+func (x *Growth) GetChildren() []string {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+func (x *Growth) GetProgress() []*ParentProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+type ParentProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Phase ParentProgress_Phase   `protobuf:"varint,1,opt,name=phase,proto3,enum=concur.admin.v1.ParentProgress_Phase" json:"phase,omitempty"`
+	// From 0 to 100.
+	CopiedPercent uint32 `protobuf:"varint,2,opt,name=copied_percent,json=copiedPercent,proto3" json:"copied_percent,omitempty"`
+	// Why it has made no progress for several seconds.
+	Obstacle      *string `protobuf:"bytes,3,opt,name=obstacle,proto3,oneof" json:"obstacle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParentProgress) Reset() {
+	*x = ParentProgress{}
+	mi := &file_concur_admin_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParentProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParentProgress) ProtoMessage() {}
+
+func (x *ParentProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParentProgress.ProtoReflect.Descriptor instead.
+func (*ParentProgress) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *ParentProgress) GetPhase() ParentProgress_Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return ParentProgress_PHASE_UNSPECIFIED
+}
+
+func (x *ParentProgress) GetCopiedPercent() uint32 {
+	if x != nil {
+		return x.CopiedPercent
+	}
+	return 0
+}
+
+func (x *ParentProgress) GetObstacle() string {
+	if x != nil && x.Obstacle != nil {
+		return *x.Obstacle
+	}
+	return ""
+}
+
 type KeyspaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent after its removal.
@@ -10518,7 +10880,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10530,7 +10892,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10543,7 +10905,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{123}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -10579,7 +10941,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10591,7 +10953,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10604,7 +10966,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{124}
+	return file_concur_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -10652,7 +11014,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10664,7 +11026,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10677,7 +11039,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{125}
+	return file_concur_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -10789,7 +11151,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10801,7 +11163,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10814,7 +11176,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{126}
+	return file_concur_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -10866,6 +11228,101 @@ func (x *UpdateKeyspaceRequest) GetAllow() []string {
 	return nil
 }
 
+type SetShardCountRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Required, even if it is empty.
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// At most 256.
+	Shards         uint32 `protobuf:"varint,3,opt,name=shards,proto3" json:"shards,omitempty"`
+	DryRun         bool   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool   `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	// See `Cluster.intent_id`.
+	IntentId      *uint64  `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	Allow         []string `protobuf:"bytes,7,rep,name=allow,proto3" json:"allow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetShardCountRequest) Reset() {
+	*x = SetShardCountRequest{}
+	mi := &file_concur_admin_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetShardCountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetShardCountRequest) ProtoMessage() {}
+
+func (x *SetShardCountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetShardCountRequest.ProtoReflect.Descriptor instead.
+func (*SetShardCountRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{130}
+}
+
+func (x *SetShardCountRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetShardCountRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *SetShardCountRequest) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *SetShardCountRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *SetShardCountRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
+func (x *SetShardCountRequest) GetIntentId() uint64 {
+	if x != nil && x.IntentId != nil {
+		return *x.IntentId
+	}
+	return 0
+}
+
+func (x *SetShardCountRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type RemoveRouteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -10881,7 +11338,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10893,7 +11350,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10906,7 +11363,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{127}
+	return file_concur_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -10957,7 +11414,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10969,7 +11426,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10982,7 +11439,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{128}
+	return file_concur_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -11030,7 +11487,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11042,7 +11499,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11055,7 +11512,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{129}
+	return file_concur_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -11109,7 +11566,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11121,7 +11578,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11134,7 +11591,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{130}
+	return file_concur_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -11180,7 +11637,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11192,7 +11649,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11205,7 +11662,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{131}
+	return file_concur_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -11253,7 +11710,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11265,7 +11722,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11278,7 +11735,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{132}
+	return file_concur_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -11338,7 +11795,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11350,7 +11807,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11363,7 +11820,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{133}
+	return file_concur_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -11441,7 +11898,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[134]
+	mi := &file_concur_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11453,7 +11910,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[134]
+	mi := &file_concur_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11466,7 +11923,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{134}
+	return file_concur_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -11637,7 +12094,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[135]
+	mi := &file_concur_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11649,7 +12106,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[135]
+	mi := &file_concur_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11662,7 +12119,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{135}
+	return file_concur_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -11770,7 +12227,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vfingerprint\x18\x03 \x01(\tR\vfingerprint\x12 \n" +
 	"\fnot_before_s\x18\x04 \x01(\x04R\n" +
 	"notBeforeS\x12\x1e\n" +
-	"\vnot_after_s\x18\x05 \x01(\x04R\tnotAfterS\"\xd8\x06\n" +
+	"\vnot_after_s\x18\x05 \x01(\x04R\tnotAfterS\"\xb0\a\n" +
 	"\rReplicaStatus\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12\x19\n" +
@@ -11802,8 +12259,11 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tleader_id\x18\x18 \x01(\x04R\bleaderId\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x19 \x01(\x04R\tdiskBytes\x12:\n" +
-	"\ahistory\x18\x1a \x01(\v2 .concur.admin.v1.RetainedHistoryR\ahistoryB\x0f\n" +
-	"\r_auth_enabled\"\xd7\x01\n" +
+	"\ahistory\x18\x1a \x01(\v2 .concur.admin.v1.RetainedHistoryR\ahistory\x12'\n" +
+	"\rhas_own_users\x18\x1b \x01(\bH\x01R\vhasOwnUsers\x88\x01\x01\x12\x1b\n" +
+	"\tkey_count\x18\x1c \x01(\x04R\bkeyCountB\x0f\n" +
+	"\r_auth_enabledB\x10\n" +
+	"\x0e_has_own_users\"\xd7\x01\n" +
 	"\x0fRetainedHistory\x12\x1f\n" +
 	"\vretained_ms\x18\x01 \x01(\x04R\n" +
 	"retainedMs\x12\x1b\n" +
@@ -12705,13 +13165,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06routes\x18\x02 \x03(\v2\x1e.concur.admin.v1.RouteLocationR\x06routes\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x12\x18\n" +
 	"\ahistory\x18\x04 \x01(\x04R\ahistory\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\x04R\aversion\"`\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"\xa6\x01\n" +
 	"\rRouteLocation\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x127\n" +
-	"\x06shards\x18\x02 \x03(\v2\x1f.concur.admin.v1.LocateResponseR\x06shards\"N\n" +
+	"\x06shards\x18\x02 \x03(\v2\x1f.concur.admin.v1.LocateResponseR\x06shards\x12D\n" +
+	"\x0eearlier_routes\x18\x03 \x03(\v2\x1d.concur.admin.v1.EarlierRouteR\rearlierRoutes\"E\n" +
+	"\fEarlierRoute\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\tR\x06shards\x12\x1d\n" +
+	"\n" +
+	"is_present\x18\x02 \x01(\bR\tisPresent\"N\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x06routes\x18\x02 \x03(\v2\x16.concur.admin.v1.RouteR\x06routes\"\xcd\x01\n" +
+	"\x06routes\x18\x02 \x03(\v2\x16.concur.admin.v1.RouteR\x06routes\"\xfe\x02\n" +
 	"\x05Route\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12'\n" +
@@ -12720,8 +13185,35 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vready_count\x18\x05 \x01(\rR\n" +
 	"readyCount\x12\x1f\n" +
 	"\vis_removing\x18\x06 \x01(\bR\n" +
-	"isRemovingB\x0f\n" +
-	"\r_jurisdiction\"\xb7\x01\n" +
+	"isRemoving\x12/\n" +
+	"\x06growth\x18\a \x01(\v2\x17.concur.admin.v1.GrowthR\x06growth\x12'\n" +
+	"\fcancellation\x18\b \x01(\tH\x01R\fcancellation\x88\x01\x01\x12D\n" +
+	"\x0eearlier_routes\x18\t \x03(\v2\x1d.concur.admin.v1.EarlierRouteR\rearlierRoutesB\x0f\n" +
+	"\r_jurisdictionB\x0f\n" +
+	"\r_cancellation\"\x8d\x02\n" +
+	"\x06Growth\x123\n" +
+	"\x05stage\x18\x01 \x01(\x0e2\x1d.concur.admin.v1.Growth.StageR\x05stage\x12\x18\n" +
+	"\aparents\x18\x02 \x03(\tR\aparents\x12\x1a\n" +
+	"\bchildren\x18\x03 \x03(\tR\bchildren\x12;\n" +
+	"\bprogress\x18\x04 \x03(\v2\x1f.concur.admin.v1.ParentProgressR\bprogress\"[\n" +
+	"\x05Stage\x12\x15\n" +
+	"\x11STAGE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rSTAGE_COPYING\x10\x01\x12\x14\n" +
+	"\x10STAGE_CANCELLING\x10\x02\x12\x12\n" +
+	"\x0eSTAGE_SWITCHED\x10\x03\"\xb5\x02\n" +
+	"\x0eParentProgress\x12;\n" +
+	"\x05phase\x18\x01 \x01(\x0e2%.concur.admin.v1.ParentProgress.PhaseR\x05phase\x12%\n" +
+	"\x0ecopied_percent\x18\x02 \x01(\rR\rcopiedPercent\x12\x1f\n" +
+	"\bobstacle\x18\x03 \x01(\tH\x00R\bobstacle\x88\x01\x01\"\x90\x01\n" +
+	"\x05Phase\x12\x15\n" +
+	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rPHASE_REFUSED\x10\x01\x12\x11\n" +
+	"\rPHASE_COPYING\x10\x02\x12\x13\n" +
+	"\x0fPHASE_CAUGHT_UP\x10\x03\x12\x10\n" +
+	"\fPHASE_SEALED\x10\x04\x12\x10\n" +
+	"\fPHASE_OPENED\x10\x05\x12\x11\n" +
+	"\rPHASE_DROPPED\x10\x06B\v\n" +
+	"\t_obstacle\"\xb7\x01\n" +
 	"\x10KeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.concur.admin.v1.KeyspaceR\bkeyspace\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
@@ -12754,6 +13246,17 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12?\n" +
 	"\x06update\x18\x03 \x01(\v2'.concur.admin.v1.UpdateNamespaceRequestR\x06update\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
+	"\tintent_id\x18\x06 \x01(\x04H\x01R\bintentId\x88\x01\x01\x12\x14\n" +
+	"\x05allow\x18\a \x03(\tR\x05allowB\t\n" +
+	"\a_prefixB\f\n" +
+	"\n" +
+	"_intent_id\"\xf2\x01\n" +
+	"\x14SetShardCountRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12\x16\n" +
+	"\x06shards\x18\x03 \x01(\rR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
 	"\tintent_id\x18\x06 \x01(\x04H\x01R\bintentId\x88\x01\x01\x12\x14\n" +
@@ -12869,7 +13372,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06VIEWER\x10\x01\x12\n" +
 	"\n" +
 	"\x06BACKUP\x10\x02\x12\t\n" +
-	"\x05ADMIN\x10\x032\x8a-\n" +
+	"\x05ADMIN\x10\x032\xe5-\n" +
 	"\x05Admin\x12F\n" +
 	"\x05Login\x12\x1d.concur.admin.v1.LoginRequest\x1a\x1e.concur.admin.v1.LoginResponse\x12I\n" +
 	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12a\n" +
@@ -12899,7 +13402,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x13SetTransactionScope\x12+.concur.admin.v1.SetTransactionScopeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12[\n" +
 	"\x0eCreateKeyspace\x12&.concur.admin.v1.CreateKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12O\n" +
 	"\bAddRoute\x12 .concur.admin.v1.AddRouteRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12[\n" +
-	"\x0eUpdateKeyspace\x12&.concur.admin.v1.UpdateKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12U\n" +
+	"\x0eUpdateKeyspace\x12&.concur.admin.v1.UpdateKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12Y\n" +
+	"\rSetShardCount\x12%.concur.admin.v1.SetShardCountRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12U\n" +
 	"\vRemoveRoute\x12#.concur.admin.v1.RemoveRouteRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12[\n" +
 	"\x0eRemoveKeyspace\x12&.concur.admin.v1.RemoveKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12R\n" +
 	"\vListMembers\x12#.concur.admin.v1.ListMembersRequest\x1a\x1e.concur.admin.v1.Configuration\x12V\n" +
@@ -12953,8 +13457,8 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 	return file_concur_admin_proto_rawDescData
 }
 
-var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 137)
+var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 20)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 141)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -12973,393 +13477,407 @@ var file_concur_admin_proto_goTypes = []any{
 	(AuditEntry_Origin)(0),               // 14: concur.admin.v1.AuditEntry.Origin
 	(AuditEntry_Cause)(0),                // 15: concur.admin.v1.AuditEntry.Cause
 	(CutBackupRequest_Step)(0),           // 16: concur.admin.v1.CutBackupRequest.Step
-	(RequestRecord_Outcome)(0),           // 17: concur.admin.v1.RequestRecord.Outcome
-	(*Rejection)(nil),                    // 18: concur.admin.v1.Rejection
-	(*LocateRequest)(nil),                // 19: concur.admin.v1.LocateRequest
-	(*LocateResponse)(nil),               // 20: concur.admin.v1.LocateResponse
-	(*MemberLocation)(nil),               // 21: concur.admin.v1.MemberLocation
-	(*StatusRequest)(nil),                // 22: concur.admin.v1.StatusRequest
-	(*StatusResponse)(nil),               // 23: concur.admin.v1.StatusResponse
-	(*Finding)(nil),                      // 24: concur.admin.v1.Finding
-	(*Remedy)(nil),                       // 25: concur.admin.v1.Remedy
-	(*NodeStatus)(nil),                   // 26: concur.admin.v1.NodeStatus
-	(*LoadedCertificates)(nil),           // 27: concur.admin.v1.LoadedCertificates
-	(*Certificate)(nil),                  // 28: concur.admin.v1.Certificate
-	(*ReplicaStatus)(nil),                // 29: concur.admin.v1.ReplicaStatus
-	(*RetainedHistory)(nil),              // 30: concur.admin.v1.RetainedHistory
-	(*NamespaceStatus)(nil),              // 31: concur.admin.v1.NamespaceStatus
-	(*Problem)(nil),                      // 32: concur.admin.v1.Problem
-	(*GetClusterRequest)(nil),            // 33: concur.admin.v1.GetClusterRequest
-	(*BootstrapRequest)(nil),             // 34: concur.admin.v1.BootstrapRequest
-	(*Cluster)(nil),                      // 35: concur.admin.v1.Cluster
-	(*Succession)(nil),                   // 36: concur.admin.v1.Succession
-	(*Move)(nil),                         // 37: concur.admin.v1.Move
-	(*PendingErasure)(nil),               // 38: concur.admin.v1.PendingErasure
-	(*ErasureBacklog)(nil),               // 39: concur.admin.v1.ErasureBacklog
-	(*GetOperationRequest)(nil),          // 40: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 41: concur.admin.v1.Operation
-	(*Region)(nil),                       // 42: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 43: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 44: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 45: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 46: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 47: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 48: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 49: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 50: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 51: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 52: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 53: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 54: concur.admin.v1.Namespace
-	(*TieBreak)(nil),                     // 55: concur.admin.v1.TieBreak
-	(*MemberWeight)(nil),                 // 56: concur.admin.v1.MemberWeight
-	(*NameList)(nil),                     // 57: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 58: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 59: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 60: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 61: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 62: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 63: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 64: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 65: concur.admin.v1.UpdateNamespaceRequest
-	(*QuorumOrder)(nil),                  // 66: concur.admin.v1.QuorumOrder
-	(*RemoveNamespaceRequest)(nil),       // 67: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 68: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 69: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 70: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 71: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 72: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 73: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 74: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 75: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 76: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 77: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 78: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 79: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 80: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 81: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 82: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 83: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 84: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 85: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 86: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 87: concur.admin.v1.EraseResponse
-	(*EraseWithinRequest)(nil),           // 88: concur.admin.v1.EraseWithinRequest
-	(*EraseWithinResponse)(nil),          // 89: concur.admin.v1.EraseWithinResponse
-	(*GetReceiptRequest)(nil),            // 90: concur.admin.v1.GetReceiptRequest
-	(*ListOpenReceiptsRequest)(nil),      // 91: concur.admin.v1.ListOpenReceiptsRequest
-	(*ListOpenReceiptsResponse)(nil),     // 92: concur.admin.v1.ListOpenReceiptsResponse
-	(*ReceiptStatus)(nil),                // 93: concur.admin.v1.ReceiptStatus
-	(*RemainingCopy)(nil),                // 94: concur.admin.v1.RemainingCopy
-	(*ListAuditEntriesRequest)(nil),      // 95: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 96: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 97: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 98: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 99: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 100: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 101: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 102: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 103: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 104: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 105: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 106: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 107: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 108: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 109: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 110: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 111: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 112: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 113: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 114: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 115: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 116: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 117: concur.admin.v1.ListOperatorsResponse
-	(*AccessExemptions)(nil),             // 118: concur.admin.v1.AccessExemptions
-	(*AddOperatorRequest)(nil),           // 119: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 120: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 121: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 122: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 123: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 124: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 125: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 126: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 127: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 128: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 129: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 130: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 131: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 132: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 133: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 134: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 135: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 136: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 137: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 138: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 139: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 140: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 141: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 142: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 143: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 144: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 145: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 146: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 147: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 148: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 149: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 150: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 151: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 152: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 153: concur.admin.v1.KeyOperation
-	nil,                                  // 154: concur.admin.v1.NodeStatus.SettingsEntry
+	(Growth_Stage)(0),                    // 17: concur.admin.v1.Growth.Stage
+	(ParentProgress_Phase)(0),            // 18: concur.admin.v1.ParentProgress.Phase
+	(RequestRecord_Outcome)(0),           // 19: concur.admin.v1.RequestRecord.Outcome
+	(*Rejection)(nil),                    // 20: concur.admin.v1.Rejection
+	(*LocateRequest)(nil),                // 21: concur.admin.v1.LocateRequest
+	(*LocateResponse)(nil),               // 22: concur.admin.v1.LocateResponse
+	(*MemberLocation)(nil),               // 23: concur.admin.v1.MemberLocation
+	(*StatusRequest)(nil),                // 24: concur.admin.v1.StatusRequest
+	(*StatusResponse)(nil),               // 25: concur.admin.v1.StatusResponse
+	(*Finding)(nil),                      // 26: concur.admin.v1.Finding
+	(*Remedy)(nil),                       // 27: concur.admin.v1.Remedy
+	(*NodeStatus)(nil),                   // 28: concur.admin.v1.NodeStatus
+	(*LoadedCertificates)(nil),           // 29: concur.admin.v1.LoadedCertificates
+	(*Certificate)(nil),                  // 30: concur.admin.v1.Certificate
+	(*ReplicaStatus)(nil),                // 31: concur.admin.v1.ReplicaStatus
+	(*RetainedHistory)(nil),              // 32: concur.admin.v1.RetainedHistory
+	(*NamespaceStatus)(nil),              // 33: concur.admin.v1.NamespaceStatus
+	(*Problem)(nil),                      // 34: concur.admin.v1.Problem
+	(*GetClusterRequest)(nil),            // 35: concur.admin.v1.GetClusterRequest
+	(*BootstrapRequest)(nil),             // 36: concur.admin.v1.BootstrapRequest
+	(*Cluster)(nil),                      // 37: concur.admin.v1.Cluster
+	(*Succession)(nil),                   // 38: concur.admin.v1.Succession
+	(*Move)(nil),                         // 39: concur.admin.v1.Move
+	(*PendingErasure)(nil),               // 40: concur.admin.v1.PendingErasure
+	(*ErasureBacklog)(nil),               // 41: concur.admin.v1.ErasureBacklog
+	(*GetOperationRequest)(nil),          // 42: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 43: concur.admin.v1.Operation
+	(*Region)(nil),                       // 44: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 45: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 46: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 47: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 48: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 49: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 50: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 51: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 52: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 53: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 54: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 55: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 56: concur.admin.v1.Namespace
+	(*TieBreak)(nil),                     // 57: concur.admin.v1.TieBreak
+	(*MemberWeight)(nil),                 // 58: concur.admin.v1.MemberWeight
+	(*NameList)(nil),                     // 59: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 60: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 61: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 62: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 63: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 64: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 65: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 66: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 67: concur.admin.v1.UpdateNamespaceRequest
+	(*QuorumOrder)(nil),                  // 68: concur.admin.v1.QuorumOrder
+	(*RemoveNamespaceRequest)(nil),       // 69: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 70: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 71: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 72: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 73: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 74: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 75: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 76: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 77: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 78: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 79: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 80: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 81: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 82: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 83: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 84: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 85: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 86: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 87: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 88: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 89: concur.admin.v1.EraseResponse
+	(*EraseWithinRequest)(nil),           // 90: concur.admin.v1.EraseWithinRequest
+	(*EraseWithinResponse)(nil),          // 91: concur.admin.v1.EraseWithinResponse
+	(*GetReceiptRequest)(nil),            // 92: concur.admin.v1.GetReceiptRequest
+	(*ListOpenReceiptsRequest)(nil),      // 93: concur.admin.v1.ListOpenReceiptsRequest
+	(*ListOpenReceiptsResponse)(nil),     // 94: concur.admin.v1.ListOpenReceiptsResponse
+	(*ReceiptStatus)(nil),                // 95: concur.admin.v1.ReceiptStatus
+	(*RemainingCopy)(nil),                // 96: concur.admin.v1.RemainingCopy
+	(*ListAuditEntriesRequest)(nil),      // 97: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 98: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 99: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 100: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 101: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 102: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 103: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 104: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 105: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 106: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 107: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 108: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 109: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 110: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 111: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 112: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 113: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 114: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 115: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 116: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 117: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 118: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 119: concur.admin.v1.ListOperatorsResponse
+	(*AccessExemptions)(nil),             // 120: concur.admin.v1.AccessExemptions
+	(*AddOperatorRequest)(nil),           // 121: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 122: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 123: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 124: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 125: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 126: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 127: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 128: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 129: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 130: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 131: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 132: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 133: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 134: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 135: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 136: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 137: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 138: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 139: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 140: concur.admin.v1.RouteLocation
+	(*EarlierRoute)(nil),                 // 141: concur.admin.v1.EarlierRoute
+	(*Keyspace)(nil),                     // 142: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 143: concur.admin.v1.Route
+	(*Growth)(nil),                       // 144: concur.admin.v1.Growth
+	(*ParentProgress)(nil),               // 145: concur.admin.v1.ParentProgress
+	(*KeyspaceResponse)(nil),             // 146: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 147: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 148: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 149: concur.admin.v1.UpdateKeyspaceRequest
+	(*SetShardCountRequest)(nil),         // 150: concur.admin.v1.SetShardCountRequest
+	(*RemoveRouteRequest)(nil),           // 151: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 152: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 153: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 154: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 155: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 156: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 157: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 158: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 159: concur.admin.v1.KeyOperation
+	nil,                                  // 160: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
-	21,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
-	26,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
-	31,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
-	24,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
+	23,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
+	28,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
+	33,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
+	26,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
 	0,   // 4: concur.admin.v1.Finding.severity:type_name -> concur.admin.v1.Severity
-	25,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
+	27,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
 	1,   // 6: concur.admin.v1.NodeStatus.health:type_name -> concur.admin.v1.NodeHealth
-	29,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
-	24,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
-	29,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	154, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
-	27,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
-	28,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
-	28,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
-	24,  // 14: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
-	30,  // 15: concur.admin.v1.ReplicaStatus.history:type_name -> concur.admin.v1.RetainedHistory
+	31,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
+	26,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
+	31,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
+	160, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	29,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
+	30,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
+	30,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
+	26,  // 14: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
+	32,  // 15: concur.admin.v1.ReplicaStatus.history:type_name -> concur.admin.v1.RetainedHistory
 	2,   // 16: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	32,  // 17: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	34,  // 17: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
 	5,   // 18: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	42,  // 19: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	47,  // 20: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	54,  // 21: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	37,  // 22: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	38,  // 23: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	36,  // 24: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	139, // 25: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	58,  // 26: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
-	39,  // 27: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
+	44,  // 19: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	49,  // 20: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	56,  // 21: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	39,  // 22: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	40,  // 23: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	38,  // 24: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	142, // 25: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	60,  // 26: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
+	41,  // 27: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
 	6,   // 28: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	42,  // 29: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	42,  // 30: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	35,  // 31: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	44,  // 29: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	44,  // 30: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	37,  // 31: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
 	7,   // 32: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	47,  // 33: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	47,  // 34: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	41,  // 35: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 36: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	49,  // 33: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	49,  // 34: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	43,  // 35: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	37,  // 36: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
 	8,   // 37: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
 	9,   // 38: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
 	10,  // 39: concur.admin.v1.Namespace.newer_survive:type_name -> concur.admin.v1.Namespace.NewerSurvival
-	57,  // 40: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	58,  // 41: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	58,  // 42: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	59,  // 43: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	57,  // 44: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	76,  // 45: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
-	56,  // 46: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
-	76,  // 47: concur.admin.v1.Namespace.ordered_quorums:type_name -> concur.admin.v1.Quorums
-	55,  // 48: concur.admin.v1.Namespace.tie_break:type_name -> concur.admin.v1.TieBreak
-	57,  // 49: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	54,  // 50: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	54,  // 51: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	59,  // 40: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	60,  // 41: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	60,  // 42: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	61,  // 43: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	59,  // 44: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	78,  // 45: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	58,  // 46: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
+	78,  // 47: concur.admin.v1.Namespace.ordered_quorums:type_name -> concur.admin.v1.Quorums
+	57,  // 48: concur.admin.v1.Namespace.tie_break:type_name -> concur.admin.v1.TieBreak
+	59,  // 49: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	56,  // 50: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	56,  // 51: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
 	9,   // 52: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	57,  // 53: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	58,  // 54: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	59,  // 53: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	60,  // 54: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
 	9,   // 55: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	57,  // 56: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	58,  // 57: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	57,  // 58: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	66,  // 59: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
-	76,  // 60: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
-	36,  // 61: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	41,  // 62: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 63: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	54,  // 64: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	41,  // 65: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 66: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	75,  // 67: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	76,  // 68: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	59,  // 56: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	60,  // 57: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	59,  // 58: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	68,  // 59: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
+	78,  // 60: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
+	38,  // 61: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	43,  // 62: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	37,  // 63: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	56,  // 64: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	43,  // 65: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	37,  // 66: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	77,  // 67: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	78,  // 68: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
 	11,  // 69: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
 	12,  // 70: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	76,  // 71: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	74,  // 72: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	41,  // 73: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	41,  // 74: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 75: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	41,  // 76: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
-	93,  // 77: concur.admin.v1.ListOpenReceiptsResponse.receipts:type_name -> concur.admin.v1.ReceiptStatus
-	94,  // 78: concur.admin.v1.ReceiptStatus.remaining:type_name -> concur.admin.v1.RemainingCopy
-	97,  // 79: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	35,  // 80: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	78,  // 71: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	76,  // 72: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	43,  // 73: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	43,  // 74: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	37,  // 75: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	43,  // 76: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
+	95,  // 77: concur.admin.v1.ListOpenReceiptsResponse.receipts:type_name -> concur.admin.v1.ReceiptStatus
+	96,  // 78: concur.admin.v1.ReceiptStatus.remaining:type_name -> concur.admin.v1.RemainingCopy
+	99,  // 79: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	37,  // 80: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
 	13,  // 81: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	57,  // 82: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	57,  // 83: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	59,  // 82: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	59,  // 83: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
 	14,  // 84: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
 	15,  // 85: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
 	16,  // 86: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
 	3,   // 87: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
 	3,   // 88: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	64,  // 89: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	109, // 90: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	66,  // 89: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	111, // 90: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
 	3,   // 91: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	114, // 92: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	104, // 93: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	118, // 94: concur.admin.v1.ListOperatorsResponse.exemptions:type_name -> concur.admin.v1.AccessExemptions
+	116, // 92: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	106, // 93: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	120, // 94: concur.admin.v1.ListOperatorsResponse.exemptions:type_name -> concur.admin.v1.AccessExemptions
 	3,   // 95: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
 	3,   // 96: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	129, // 97: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	130, // 98: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	131, // 99: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	138, // 100: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	20,  // 101: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	140, // 102: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	139, // 103: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	41,  // 104: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 105: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 106: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	58,  // 107: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	65,  // 108: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	149, // 109: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	149, // 110: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	152, // 111: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	153, // 112: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	17,  // 113: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	102, // 114: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	19,  // 115: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	136, // 116: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	22,  // 117: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	33,  // 118: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	34,  // 119: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	40,  // 120: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	43,  // 121: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	45,  // 122: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	48,  // 123: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	50,  // 124: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	51,  // 125: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	51,  // 126: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	52,  // 127: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	51,  // 128: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	60,  // 129: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	62,  // 130: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	64,  // 131: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	65,  // 132: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	67,  // 133: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	68,  // 134: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	69,  // 135: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	71,  // 136: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	72,  // 137: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	142, // 138: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	143, // 139: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	144, // 140: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	145, // 141: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	146, // 142: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	77,  // 143: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	79,  // 144: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	78,  // 145: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	78,  // 146: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	78,  // 147: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	80,  // 148: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	81,  // 149: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	78,  // 150: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	82,  // 151: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	83,  // 152: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	85,  // 153: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	88,  // 154: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
-	86,  // 155: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	95,  // 156: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	90,  // 157: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
-	91,  // 158: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
-	100, // 159: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	98,  // 160: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	109, // 161: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	111, // 162: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	112, // 163: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	116, // 164: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	115, // 165: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	105, // 166: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	107, // 167: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	116, // 168: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	119, // 169: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	121, // 170: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	123, // 171: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	125, // 172: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	134, // 173: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	127, // 174: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	132, // 175: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	147, // 176: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	150, // 177: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	103, // 178: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	20,  // 179: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	137, // 180: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	23,  // 181: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	35,  // 182: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	35,  // 183: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	41,  // 184: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	44,  // 185: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	46,  // 186: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	49,  // 187: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	53,  // 188: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	53,  // 189: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	53,  // 190: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	53,  // 191: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	53,  // 192: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	61,  // 193: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	63,  // 194: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	73,  // 195: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	73,  // 196: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	73,  // 197: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	73,  // 198: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	70,  // 199: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	73,  // 200: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	73,  // 201: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	141, // 202: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	141, // 203: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	141, // 204: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	141, // 205: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	141, // 206: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	74,  // 207: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	84,  // 208: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 209: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 210: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 211: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 212: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 213: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 214: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 215: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 216: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	87,  // 217: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	89,  // 218: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
-	87,  // 219: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	96,  // 220: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	93,  // 221: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
-	92,  // 222: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
-	101, // 223: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	99,  // 224: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	110, // 225: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	113, // 226: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	113, // 227: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	115, // 228: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	115, // 229: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	106, // 230: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	108, // 231: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	117, // 232: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	120, // 233: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	122, // 234: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	124, // 235: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	126, // 236: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	135, // 237: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	128, // 238: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	133, // 239: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	148, // 240: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	151, // 241: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	178, // [178:242] is the sub-list for method output_type
-	114, // [114:178] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	131, // 97: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	132, // 98: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	133, // 99: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	140, // 100: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	22,  // 101: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	141, // 102: concur.admin.v1.RouteLocation.earlier_routes:type_name -> concur.admin.v1.EarlierRoute
+	143, // 103: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	144, // 104: concur.admin.v1.Route.growth:type_name -> concur.admin.v1.Growth
+	141, // 105: concur.admin.v1.Route.earlier_routes:type_name -> concur.admin.v1.EarlierRoute
+	17,  // 106: concur.admin.v1.Growth.stage:type_name -> concur.admin.v1.Growth.Stage
+	145, // 107: concur.admin.v1.Growth.progress:type_name -> concur.admin.v1.ParentProgress
+	18,  // 108: concur.admin.v1.ParentProgress.phase:type_name -> concur.admin.v1.ParentProgress.Phase
+	142, // 109: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	43,  // 110: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	37,  // 111: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 112: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	60,  // 113: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	67,  // 114: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	155, // 115: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	155, // 116: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	158, // 117: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	159, // 118: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	19,  // 119: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	104, // 120: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	21,  // 121: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	138, // 122: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	24,  // 123: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	35,  // 124: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	36,  // 125: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	42,  // 126: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	45,  // 127: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	47,  // 128: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	50,  // 129: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	52,  // 130: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	53,  // 131: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	53,  // 132: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	54,  // 133: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	53,  // 134: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	62,  // 135: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	64,  // 136: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	66,  // 137: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	67,  // 138: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	69,  // 139: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	70,  // 140: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	71,  // 141: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	73,  // 142: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	74,  // 143: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	147, // 144: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	148, // 145: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	149, // 146: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	150, // 147: concur.admin.v1.Admin.SetShardCount:input_type -> concur.admin.v1.SetShardCountRequest
+	151, // 148: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	152, // 149: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	79,  // 150: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	81,  // 151: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	80,  // 152: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	80,  // 153: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	80,  // 154: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	82,  // 155: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	83,  // 156: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	80,  // 157: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	84,  // 158: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	85,  // 159: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	87,  // 160: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	90,  // 161: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	88,  // 162: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	97,  // 163: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	92,  // 164: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
+	93,  // 165: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
+	102, // 166: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	100, // 167: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	111, // 168: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	113, // 169: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	114, // 170: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	118, // 171: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	117, // 172: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	107, // 173: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	109, // 174: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	118, // 175: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	121, // 176: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	123, // 177: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	125, // 178: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	127, // 179: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	136, // 180: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	129, // 181: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	134, // 182: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	153, // 183: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	156, // 184: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	105, // 185: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	22,  // 186: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	139, // 187: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	25,  // 188: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	37,  // 189: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	37,  // 190: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	43,  // 191: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	46,  // 192: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	48,  // 193: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	51,  // 194: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	55,  // 195: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	55,  // 196: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	55,  // 197: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	55,  // 198: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	55,  // 199: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	63,  // 200: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	65,  // 201: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	75,  // 202: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	75,  // 203: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	75,  // 204: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	75,  // 205: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	72,  // 206: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	75,  // 207: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	75,  // 208: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	146, // 209: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	146, // 210: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	146, // 211: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	146, // 212: concur.admin.v1.Admin.SetShardCount:output_type -> concur.admin.v1.KeyspaceResponse
+	146, // 213: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	146, // 214: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	76,  // 215: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	86,  // 216: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 217: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 218: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 219: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 220: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 221: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 222: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 223: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 224: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	89,  // 225: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	91,  // 226: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	89,  // 227: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	98,  // 228: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	95,  // 229: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
+	94,  // 230: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
+	103, // 231: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	101, // 232: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	112, // 233: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	115, // 234: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	115, // 235: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	117, // 236: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	117, // 237: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	108, // 238: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	110, // 239: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	119, // 240: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	122, // 241: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	124, // 242: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	126, // 243: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	128, // 244: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	137, // 245: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	130, // 246: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	135, // 247: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	154, // 248: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	157, // 249: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	185, // [185:250] is the sub-list for method output_type
+	120, // [120:185] is the sub-list for method input_type
+	120, // [120:120] is the sub-list for extension type_name
+	120, // [120:120] is the sub-list for extension extendee
+	0,   // [0:120] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -13399,17 +13917,19 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[91].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[92].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[107].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[122].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[123].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[125].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[126].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[127].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[128].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[129].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[130].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[131].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
-			NumEnums:      18,
-			NumMessages:   137,
+			NumEnums:      20,
+			NumMessages:   141,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -45,6 +45,7 @@ const (
 	Admin_CreateKeyspace_FullMethodName        = "/concur.admin.v1.Admin/CreateKeyspace"
 	Admin_AddRoute_FullMethodName              = "/concur.admin.v1.Admin/AddRoute"
 	Admin_UpdateKeyspace_FullMethodName        = "/concur.admin.v1.Admin/UpdateKeyspace"
+	Admin_SetShardCount_FullMethodName         = "/concur.admin.v1.Admin/SetShardCount"
 	Admin_RemoveRoute_FullMethodName           = "/concur.admin.v1.Admin/RemoveRoute"
 	Admin_RemoveKeyspace_FullMethodName        = "/concur.admin.v1.Admin/RemoveKeyspace"
 	Admin_ListMembers_FullMethodName           = "/concur.admin.v1.Admin/ListMembers"
@@ -153,6 +154,9 @@ type AdminClient interface {
 	AddRoute(ctx context.Context, in *AddRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
 	// Changes the placement or the settings of each shard.
 	UpdateKeyspace(ctx context.Context, in *UpdateKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
+	// Grows a route to a multiple of its number of shards, which needs the consent `clients:KEYSPACE`. Until the new shards take over, the
+	// old number cancels the growth. Repeating the call is harmless.
+	SetShardCount(ctx context.Context, in *SetShardCountRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
 	// Removes a route once its transactions have ended, and erases its shards.
 	RemoveRoute(ctx context.Context, in *RemoveRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
 	// Removes a keyspace, and erases its shards.
@@ -499,6 +503,16 @@ func (c *adminClient) UpdateKeyspace(ctx context.Context, in *UpdateKeyspaceRequ
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(KeyspaceResponse)
 	err := c.cc.Invoke(ctx, Admin_UpdateKeyspace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) SetShardCount(ctx context.Context, in *SetShardCountRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_SetShardCount_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -956,6 +970,9 @@ type AdminServer interface {
 	AddRoute(context.Context, *AddRouteRequest) (*KeyspaceResponse, error)
 	// Changes the placement or the settings of each shard.
 	UpdateKeyspace(context.Context, *UpdateKeyspaceRequest) (*KeyspaceResponse, error)
+	// Grows a route to a multiple of its number of shards, which needs the consent `clients:KEYSPACE`. Until the new shards take over, the
+	// old number cancels the growth. Repeating the call is harmless.
+	SetShardCount(context.Context, *SetShardCountRequest) (*KeyspaceResponse, error)
 	// Removes a route once its transactions have ended, and erases its shards.
 	RemoveRoute(context.Context, *RemoveRouteRequest) (*KeyspaceResponse, error)
 	// Removes a keyspace, and erases its shards.
@@ -1118,6 +1135,9 @@ func (UnimplementedAdminServer) AddRoute(context.Context, *AddRouteRequest) (*Ke
 }
 func (UnimplementedAdminServer) UpdateKeyspace(context.Context, *UpdateKeyspaceRequest) (*KeyspaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateKeyspace not implemented")
+}
+func (UnimplementedAdminServer) SetShardCount(context.Context, *SetShardCountRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetShardCount not implemented")
 }
 func (UnimplementedAdminServer) RemoveRoute(context.Context, *RemoveRouteRequest) (*KeyspaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveRoute not implemented")
@@ -1733,6 +1753,24 @@ func _Admin_UpdateKeyspace_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).UpdateKeyspace(ctx, req.(*UpdateKeyspaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_SetShardCount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetShardCountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).SetShardCount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_SetShardCount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).SetShardCount(ctx, req.(*SetShardCountRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2499,6 +2537,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateKeyspace",
 			Handler:    _Admin_UpdateKeyspace_Handler,
+		},
+		{
+			MethodName: "SetShardCount",
+			Handler:    _Admin_SetShardCount_Handler,
 		},
 		{
 			MethodName: "RemoveRoute",

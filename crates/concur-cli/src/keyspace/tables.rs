@@ -4,7 +4,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, format_size, insert_bytes, or_dash, problem_json, state_name};
 use concur_client::admin::KeyspaceStatus;
 use concur_client::directory::{ClusterView, KeyspaceView, NamespaceView, RegionRule};
-use concur_directory::RouteView;
+use concur_directory::{GrowthStage, GrowthView, RouteView};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,16 @@ pub(crate) fn shard_filter<'a>() -> impl FnMut(Option<&'a str>, bool) -> bool {
 }
 
 pub(crate) fn needs_attention(state: &str) -> bool {
-    !["ready", "moving", "creating", "erasing", "abandoned"].contains(&state)
+    !["ready", "moving", "creating", "erasing", "abandoned", "closed", "sealed"].contains(&state)
+}
+
+/// A shard's state, or else what keeps a healthy one from serving clients during a growth.
+pub(crate) fn shard_state(view: &ClusterView, shard: &str, state: &'static str) -> &'static str {
+    match state {
+        "ready" | "moving" if view.is_closed_child(shard) => "closed",
+        "ready" | "moving" if view.is_sealed_parent(shard) => "sealed",
+        _ => state,
+    }
 }
 
 /// Counts equal words: "14 ready, 2 moving".
@@ -43,7 +52,11 @@ pub(crate) fn route_state(route: &RouteView, state_of: impl Fn(&str) -> Option<&
     if route.is_removing {
         return "being removed".into();
     }
-    count_states(route.shards.iter().map(|shard| state_of(shard).unwrap_or("missing")))
+    let states = count_states(route.shards.iter().map(|shard| state_of(shard).unwrap_or("missing")));
+    match &route.growth {
+        Some(growth) => format!("{states} ({growth})"),
+        None => states,
+    }
 }
 
 pub(crate) fn routes_table(view: &ClusterView, keyspaces: &[KeyspaceView], state_of: impl Fn(&NamespaceView) -> &'static str) -> String {
@@ -60,7 +73,7 @@ pub(crate) fn routes_table(view: &ClusterView, keyspaces: &[KeyspaceView], state
             table.add_row([
                 keyspace.name.clone(),
                 prefix_text(&route.prefix),
-                route_state(route, |shard| view.namespace(shard).map(&state_of)),
+                route_state(route, |shard| view.namespace(shard).map(|listed| shard_state(view, shard, state_of(listed)))),
                 distinct(|shard| shard.strategy.clone()),
                 distinct(|shard| shard.spec.placement.to_string()),
                 route.regions.to_string(),
@@ -83,9 +96,21 @@ pub(crate) fn keyspace_json(keyspace: &KeyspaceView) -> Value {
         (value["shards"], value["ready"]) = (json!(route.shards), json!(route.ready_count));
         (value["regions"], value["jurisdiction"]) = (json!(regions), json!(jurisdiction));
         value["removing"] = route.is_removing.into();
+        value["growth"] = json!(route.growth.as_ref().map(growth_json));
+        value["cancellation"] = json!(route.cancellation);
         value
     };
     json!({ "name": keyspace.name, "routes": Vec::from_iter(keyspace.routes.iter().map(route_json)) })
+}
+
+fn growth_json(growth: &GrowthView) -> Value {
+    let stage = match growth.stage {
+        GrowthStage::Copying => "copying",
+        GrowthStage::Cancelling => "cancelling",
+        GrowthStage::Switched if growth.has_opened() => "open",
+        GrowthStage::Switched => "opening",
+    };
+    json!({ "stage": stage, "old_shards": growth.parents, "new_shards": growth.children, "copied_percent": growth.copied_percent() })
 }
 
 /// Prints the routes, each node's share, and either all shards or those that need attention.
@@ -95,7 +120,8 @@ pub(crate) fn print_keyspace_status(status: &KeyspaceStatus, output: &OutputArgs
     let (mut records, mut rows, mut shares) = (Vec::new(), Vec::new(), BTreeMap::<&str, (usize, usize, u64)>::new());
     for (route, name) in keyspace.routes.iter().flat_map(|route| route.shards.iter().map(move |name| (route, name))) {
         let (listed, shard) = (directory.namespace(name), &shards[name]);
-        let (state, voters) = listed.map_or(("missing", &[][..]), |listed| (state_of(listed), &listed.voters));
+        let (state, voters) =
+            listed.map_or(("missing", &[][..]), |listed| (shard_state(directory, name, state_of(listed)), &listed.voters));
         let (used_bytes, quota_bytes) = shard.replica.as_ref().map(|it| (it.used_bytes, it.quota_bytes)).unzip();
         let leader = shard.replica.as_ref().map(|it| it.leader.as_str()).filter(|leader| !leader.is_empty());
         for voter in voters {
@@ -124,6 +150,12 @@ pub(crate) fn print_keyspace_status(status: &KeyspaceStatus, output: &OutputArgs
         rows.retain(|(needs_attention, _)| lists_all || is_wide || is_listed(Some(&keyspace.name), *needs_attention));
         rows.iter().for_each(|(_, cells)| table.add_row(cells.clone()));
         tables.extend((!rows.is_empty()).then(|| table.render()));
+        for route in &keyspace.routes {
+            let prefix = prefix_text(&route.prefix);
+            tables.extend(
+                route.cancellation.as_ref().map(|reason| format!("The last growth of {prefix} was cancelled, because {reason}.\n")),
+            );
+        }
         status.warnings().iter().fold(tables.join("\n"), |text, warning| format!("{text}warning: {warning}\n"))
     })
 }

@@ -5,7 +5,7 @@ use crate::access::password::RootPasswordArgs;
 use crate::audit::evidence::{findings, join};
 use crate::connection::{AnyNodeArgs, OnlyNamespaceArgs, block_on};
 use crate::data::store::LevelParser;
-use crate::keyspace::tables::{needs_attention, routes_table, shard_filter};
+use crate::keyspace::tables::{needs_attention, routes_table, shard_filter, shard_state};
 use crate::recovery::namespace::{RecoverArgs, ReleaseArgs};
 use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::directory_args::{ConsentArgs, ListArgs, ProgressArgs};
@@ -709,7 +709,7 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
         let (placement, regions, epoch) = (placement_name(namespace), spec.regions.to_string(), epoch.to_string());
         let cells = [
             name,
-            state_of(namespace),
+            shard_state(view, name, state_of(namespace)),
             strategy,
             order_name(namespace),
             &voters,

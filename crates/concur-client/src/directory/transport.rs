@@ -203,6 +203,10 @@ async fn change_keyspace(
             let update @ Some(_) = update_to_proto(&update) else { return Ok(None) };
             admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster, intent_id, allow }).await
         }
+        KeyspaceChange::SetShardCount { prefix, shard_count: shards } => {
+            let prefix = Some(prefix);
+            admin.set_shard_count(pb::SetShardCountRequest { name, prefix, shards, dry_run, include_cluster, intent_id, allow }).await
+        }
         KeyspaceChange::RemoveRoute { prefix, force } => {
             admin.remove_route(pb::RemoveRouteRequest { name, prefix: Some(prefix), force, dry_run, include_cluster }).await
         }

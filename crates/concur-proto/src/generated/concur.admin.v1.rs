@@ -304,6 +304,12 @@ pub struct ReplicaStatus {
     /// Absent unless the namespace is a store that records the times of its revisions.
     #[prost(message, optional, tag = "26")]
     pub history: ::core::option::Option<RetainedHistory>,
+    /// Whether it has a user or a role other than `root`. Absent if the kind of namespace has no users, or the release does not report it.
+    #[prost(bool, optional, tag = "27")]
+    pub has_own_users: ::core::option::Option<bool>,
+    /// The number of a store's keys; 0 for another kind of namespace.
+    #[prost(uint64, tag = "28")]
+    pub key_count: u64,
 }
 /// How much history a store has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2683,6 +2689,19 @@ pub struct RouteLocation {
     /// By index. A shard that is being created or restored has only its name.
     #[prost(message, repeated, tag = "2")]
     pub shards: ::prost::alloc::vec::Vec<LocateResponse>,
+    /// The routes from which this one has grown, the oldest first. A shard's parent is the shard of the previous route whose index equals its
+    /// own modulo that route's number of shards.
+    #[prost(message, repeated, tag = "3")]
+    pub earlier_routes: ::prost::alloc::vec::Vec<EarlierRoute>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierRoute {
+    /// The namespaces, by index.
+    #[prost(string, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether they still exist. They are sealed, or about to be, and are removed ten minutes after all their children have opened.
+    #[prost(bool, tag = "2")]
+    pub is_present: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Keyspace {
@@ -2691,7 +2710,7 @@ pub struct Keyspace {
     #[prost(message, repeated, tag = "2")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Route {
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,
@@ -2702,11 +2721,151 @@ pub struct Route {
     pub jurisdiction: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of shards that have started, and have confirmed the route's present state.
+    /// The number of shards that have started, have confirmed the route's present state, and are not closed for a growth.
     #[prost(uint32, tag = "5")]
     pub ready_count: u32,
     #[prost(bool, tag = "6")]
     pub is_removing: bool,
+    /// Present until a growth has removed the old shards or, after a cancellation, the new ones.
+    #[prost(message, optional, tag = "7")]
+    pub growth: ::core::option::Option<Growth>,
+    /// Why the latest growth was cancelled, if it was.
+    #[prost(string, optional, tag = "8")]
+    pub cancellation: ::core::option::Option<::prost::alloc::string::String>,
+    /// As in RouteLocation.
+    #[prost(message, repeated, tag = "9")]
+    pub earlier_routes: ::prost::alloc::vec::Vec<EarlierRoute>,
+}
+/// A route's old shards, the parents, hand their keys to its new ones, the children.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Growth {
+    #[prost(enumeration = "growth::Stage", tag = "1")]
+    pub stage: i32,
+    /// The namespaces, by index.
+    #[prost(string, repeated, tag = "2")]
+    pub parents: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub children: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One for each parent.
+    #[prost(message, repeated, tag = "4")]
+    pub progress: ::prost::alloc::vec::Vec<ParentProgress>,
+}
+/// Nested message and enum types in `Growth`.
+pub mod growth {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Stage {
+        Unspecified = 0,
+        /// The route's shards are the parents, which copy their keys.
+        Copying = 1,
+        /// The route's shards are the parents, and the children will be removed.
+        Cancelling = 2,
+        /// The route's shards are the children. Each parent seals itself, and opens its children.
+        Switched = 3,
+    }
+    impl Stage {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STAGE_UNSPECIFIED",
+                Self::Copying => "STAGE_COPYING",
+                Self::Cancelling => "STAGE_CANCELLING",
+                Self::Switched => "STAGE_SWITCHED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STAGE_UNSPECIFIED" => Some(Self::Unspecified),
+                "STAGE_COPYING" => Some(Self::Copying),
+                "STAGE_CANCELLING" => Some(Self::Cancelling),
+                "STAGE_SWITCHED" => Some(Self::Switched),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ParentProgress {
+    #[prost(enumeration = "parent_progress::Phase", tag = "1")]
+    pub phase: i32,
+    /// From 0 to 100.
+    #[prost(uint32, tag = "2")]
+    pub copied_percent: u32,
+    /// Why it has made no progress for several seconds.
+    #[prost(string, optional, tag = "3")]
+    pub obstacle: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `ParentProgress`.
+pub mod parent_progress {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        /// It has not begun, or has not reported yet.
+        Unspecified = 0,
+        Refused = 1,
+        Copying = 2,
+        CaughtUp = 3,
+        /// One of its children is still closed.
+        Sealed = 4,
+        /// All its children are open.
+        Opened = 5,
+        /// It has stopped copying for a cancelled growth.
+        Dropped = 6,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "PHASE_UNSPECIFIED",
+                Self::Refused => "PHASE_REFUSED",
+                Self::Copying => "PHASE_COPYING",
+                Self::CaughtUp => "PHASE_CAUGHT_UP",
+                Self::Sealed => "PHASE_SEALED",
+                Self::Opened => "PHASE_OPENED",
+                Self::Dropped => "PHASE_DROPPED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+                "PHASE_REFUSED" => Some(Self::Refused),
+                "PHASE_COPYING" => Some(Self::Copying),
+                "PHASE_CAUGHT_UP" => Some(Self::CaughtUp),
+                "PHASE_SEALED" => Some(Self::Sealed),
+                "PHASE_OPENED" => Some(Self::Opened),
+                "PHASE_DROPPED" => Some(Self::Dropped),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceResponse {
@@ -2771,6 +2930,26 @@ pub struct UpdateKeyspaceRequest {
     /// Only its placement, rule, observers and settings may be set.
     #[prost(message, optional, tag = "3")]
     pub update: ::core::option::Option<UpdateNamespaceRequest>,
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "5")]
+    pub include_cluster: bool,
+    /// See `Cluster.intent_id`.
+    #[prost(uint64, optional, tag = "6")]
+    pub intent_id: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "7")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetShardCountRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Required, even if it is empty.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub prefix: ::core::option::Option<::prost::bytes::Bytes>,
+    /// At most 256.
+    #[prost(uint32, tag = "3")]
+    pub shards: u32,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
     #[prost(bool, tag = "5")]
@@ -3623,6 +3802,22 @@ pub mod admin_client {
             let response = call(&mut self.inner, path, request, codec).await?;
             Ok(response.map(BoxedMessage::downcast))
         }
+        /// Grows a route to a multiple of its number of shards, which needs the consent `clients:KEYSPACE`. Until the new shards take over, the
+        /// old number cancels the growth. Repeating the call is harmless.
+        pub async fn set_shard_count(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetShardCountRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetShardCount";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
+        }
         /// Removes a route once its transactions have ended, and erases its shards.
         pub async fn remove_route(
             &mut self,
@@ -4416,6 +4611,17 @@ pub mod admin_server {
         async fn update_keyspace(
             &self,
             request: tonic::Request<super::UpdateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Grows a route to a multiple of its number of shards, which needs the consent `clients:KEYSPACE`. Until the new shards take over, the
+        /// old number cancels the growth. Repeating the call is harmless.
+        async fn set_shard_count(
+            &self,
+            request: tonic::Request<super::SetShardCountRequest>,
         ) -> std::result::Result<
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
@@ -5236,6 +5442,20 @@ pub mod admin_server {
                     crate::cold_method::serve(
                         self.inner.clone(),
                         |inner, request| <T as Admin>::update_keyspace(inner, request),
+                        settings,
+                        req,
+                    )
+                }
+                "/concur.admin.v1.Admin/SetShardCount" => {
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_shard_count(inner, request),
                         settings,
                         req,
                     )

@@ -1,6 +1,6 @@
 //! The JSON of a [`Plan`], which `concur diff -o json` prints.
 
-use super::{Move, Plan, PlannedChange, Restart, WriteLatency};
+use super::{GrowthCost, Move, Plan, PlannedChange, Restart, WriteLatency};
 use crate::RoundTripSource;
 use concur_directory::apply::{Layout, Replica, Tolerance};
 use serde::{Serialize, Serializer};
@@ -50,6 +50,8 @@ struct ChangeJson<'a> {
     lowest_tolerance: Option<ToleranceJson>,
     risks: Vec<RiskJson<'a>>,
     obstacle: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    growth_cost: Option<&'a GrowthCost>,
 }
 
 #[derive(Serialize)]
@@ -129,6 +131,7 @@ impl<'a> ChangeJson<'a> {
             lowest_tolerance: change.lowest_tolerance.map(ToleranceJson::new),
             risks: change.risks.iter().map(|risk| RiskJson { consent: risk.consent.to_string(), reason: &risk.reason }).collect(),
             obstacle: change.obstacle.as_deref(),
+            growth_cost: plan.growth_cost(&change.subject),
         }
     }
 }

@@ -18,6 +18,8 @@ pub struct Observed {
     pub view: ClusterView,
     /// The size of each namespace that has reported one, by name. A quota below it needs consent.
     pub used_bytes: BTreeMap<String, u64>,
+    /// The number of keys of each namespace that has reported one, by name.
+    pub key_counts: BTreeMap<String, u64>,
     /// The [settings](System::node_settings) of each node that has reported them, by the node's name.
     pub node_settings: BTreeMap<String, BTreeMap<String, String>>,
 }
@@ -25,7 +27,7 @@ pub struct Observed {
 impl Observed {
     /// Creates the state of a cluster whose sizes and node settings are unknown.
     pub fn new(view: ClusterView) -> Self {
-        Self { view, used_bytes: BTreeMap::new(), node_settings: BTreeMap::new() }
+        Self { view, used_bytes: BTreeMap::new(), key_counts: BTreeMap::new(), node_settings: BTreeMap::new() }
     }
 
     /// Imagines a healthy, empty cluster that matches a system. A plan against it compares two systems without a running cluster.

@@ -41,6 +41,9 @@ fn write_plan(plan: &Plan, is_strict: bool) -> Page {
     for change in &plan.changes {
         page.blank_line();
         write_change(&mut page, plan, change);
+        if let Some(cost) = plan.growth_cost(&change.subject) {
+            cost.write(&mut page);
+        }
         write_steps(&mut page, &change.steps, first_step_number);
         first_step_number += change.steps.len();
     }

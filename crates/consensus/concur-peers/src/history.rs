@@ -12,6 +12,8 @@ use concur_base::Epoch;
 /// How far a history begins above the last known epoch and term. The clock must cover it in less time than a restore takes, or one
 /// history would run ahead of the next.
 const EPOCH_GAP: u64 = 1000;
+/// How far a growing shard's children begin above its epoch. It reconfigures far less often than this before it is sealed.
+const CHILD_EPOCH_GAP: u64 = 100_000;
 /// The start of 2026, from which the clock's epochs count microseconds.
 const CLOCK_ORIGIN_MS: u64 = 1_767_225_600_000;
 /// Keeps the clock's epochs and revisions below 2^53, up to which JSON's numbers are exact.
@@ -30,6 +32,15 @@ impl Configuration {
         let epoch = Epoch(last_epoch.0 + EPOCH_GAP).max(epoch_min);
         // The new history may be in another cluster, whose directory can have the arbiter's number.
         Self { epoch, asked: epoch, history: epoch, term_base: last_term + EPOCH_GAP, arbiter: None, ..self }
+    }
+
+    /// This configuration as the first of an empty group that will get some of the keys of a group with the configuration `parent`.
+    ///
+    /// Its fencing tokens exceed the parent's even if a clock is wrong. It continues no state, so its history is 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_child_of(self, parent: &Self) -> Self {
+        Self { epoch: Epoch(parent.epoch.0 + CHILD_EPOCH_GAP), is_provisional: true, ..self }
     }
 
     /// The history in read tokens, which also differs between two restores of one state. A restore's provisional epoch has none yet.

@@ -208,6 +208,13 @@ concur_kv_grpc::grpc_service!(
             call.with_condition(message.intent_id).update_keyspace(message).await
         }
 
+        async fn set_shard_count(&self, request: Request<pb::SetShardCountRequest>) -> CallResult<pb::KeyspaceResponse> {
+            let pb::SetShardCountRequest { name, prefix, shards, dry_run, include_cluster, intent_id, allow } = request.get_ref().clone();
+            let prefix = prefix.ok_or_else(|| rejection(Reason::Invalid, "the request needs the route's `prefix`"))?;
+            let call = self.risky_call(&request, &allow)?.with_options(dry_run, include_cluster).with_condition(intent_id);
+            call.change_keyspace(name, KeyspaceChange::SetShardCount { prefix, shard_count: shards }).await
+        }
+
         async fn remove_route(&self, request: Request<pb::RemoveRouteRequest>) -> CallResult<pb::KeyspaceResponse> {
             let pb::RemoveRouteRequest { name, prefix, force, dry_run, include_cluster } = request.get_ref().clone();
             let prefix = prefix.ok_or_else(|| rejection(Reason::Invalid, "the request needs the route's `prefix`"))?;

@@ -15,7 +15,7 @@ use crate::agent::operation::{Operation, RunningGroup};
 use crate::commands::FINAL_EPOCH;
 use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
-    MissingExtensions, Namespace, TieBreak,
+    MissingExtensions, Namespace, PARENT_RETENTION, TieBreak,
 };
 use concur_base::helpers::CollectMap;
 use concur_base::{Epoch, GroupId, Time};
@@ -41,6 +41,8 @@ pub struct Agent {
     idle_since: BTreeMap<GroupId, Time>,
     /// Since when each order of quorums has been pending, by its group and epoch.
     ordered_since: BTreeMap<(GroupId, Epoch), Time>,
+    /// Since when all children of each growth have been open, by the id of their route. A restart only delays the parents' removal.
+    opened_since: BTreeMap<u32, Time>,
     /// Each local group's voters, and when they last changed.
     voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
     /// The orphans that this process has begun to erase.
@@ -140,6 +142,7 @@ impl Agent {
             out_of_space_at,
             idle_since,
             ordered_since,
+            opened_since: BTreeMap::new(),
             voters,
             erased_orphans,
             cut_off_at: None,
@@ -247,6 +250,7 @@ impl Agent {
         let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
         pass.jobs.extend(scrub.map(|operations| (JobId::Scrub, Job::Perform(operations))));
         let overdue_orders = self.track_quorum_orders(directory, now);
+        let overdue_growths = Arc::new(self.track_growths(directory, now));
         self.voters.retain(|id, _| node.groups.contains_key(id));
         let reachable: Arc<BTreeSet<String>> =
             Arc::new(directory.nodes.keys().filter(|name| !node.unreachable.contains(*name)).cloned().collect());
@@ -258,7 +262,16 @@ impl Agent {
             if group.is_leader && !pass.hosting.is_sealed(id) && is_idle(JobId::Lead(id)) {
                 let (is_directory, availability, reachable) = (id == self.directory_id, pass.availability.clone(), reachable.clone());
                 let is_order_overdue = overdue_orders.contains(&(id, group.configuration.epoch));
-                let view = LeaderView { id, is_directory, group: group.clone(), availability, reachable, voters_age, is_order_overdue };
+                let view = LeaderView {
+                    id,
+                    is_directory,
+                    group: group.clone(),
+                    availability,
+                    reachable,
+                    voters_age,
+                    is_order_overdue,
+                    overdue_growths: overdue_growths.clone(),
+                };
                 pass.jobs.extend((!view.duties(directory).is_empty()).then_some((JobId::Lead(id), Job::Lead(view))));
             }
         }
@@ -329,6 +342,13 @@ impl Agent {
         let orders = directory.quorum_orders.iter().map(|(id, order)| (*id, order.epoch));
         self.ordered_since = orders.map(|key| (key, *self.ordered_since.get(&key).unwrap_or(&now))).collect_map();
         keys_older_than(&self.ordered_since, self.stall_timeout(), now)
+    }
+
+    /// The growths whose parents have stayed for long enough. No wall clock takes part in that.
+    fn track_growths(&mut self, directory: &Directory, now: Time) -> BTreeSet<u32> {
+        let opened_ids = directory.growths().filter(|growth| growth.has_opened()).map(|growth| growth.children.id);
+        self.opened_since = opened_ids.map(|id| (id, *self.opened_since.get(&id).unwrap_or(&now))).collect_map();
+        keys_older_than(&self.opened_since, PARENT_RETENTION, now)
     }
 
     /// When a group's voters last changed while this node ran it.

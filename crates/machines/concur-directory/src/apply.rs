@@ -19,6 +19,7 @@ mod decline;
 mod differences;
 mod forecast;
 mod geography;
+mod growth;
 mod immutable;
 mod layout;
 mod model;

@@ -4,8 +4,8 @@
 //! only the conditions under which it was prepared.
 
 use crate::{
-    AuditEvent, Author, Boot, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
-    NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
+    AuditEvent, Author, Boot, Directory, DirectoryError, GrowthStep, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings,
+    NamespaceSpec, Node, NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
 };
 use bytes::Bytes;
 use concur_base::helpers::CollectMap;
@@ -135,6 +135,8 @@ pub enum KeyspaceStep {
     Remove { route_id: Option<u32>, frees_names: bool },
     /// Lists the route that this shard has stored, and orders the shard into the route's scope.
     Adopt { id: GroupId, route: Route },
+    /// Changes the growth toward the route with this id. From feature level 9.
+    Growth { route_id: u32, step: GrowthStep },
 }
 
 /// A shard's id, specification and target.
@@ -219,9 +221,11 @@ impl Directory {
     ///
     /// As for [`execute`](Self::execute).
     pub fn execute_as(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
-        // A succession records its own changes, in the name of the operator who ordered it.
+        // A succession records its own changes, in the name of the operator who ordered it. A new growth adds entries after them.
+        let records_itself =
+            matches!(command, Command::Succession(..) | Command::Keyspace(_, KeyspaceStep::Growth { step: GrowthStep::Grow { .. }, .. }));
         // In a recovered directory, adopting a group can retire another.
-        let before = (!matches!(command, Command::Succession(..)))
+        let before = (!records_itself)
             .then(|| self.audited_state(command.scope().filter(|id| self.recovery.history.0 == 0 || self.is_id_used(*id))));
         self.change(command, author)?;
         before.into_iter().for_each(|before| self.record_changes(before, author));
@@ -231,6 +235,7 @@ impl Directory {
         self.complete_placements();
         self.drop_ended_quorum_orders();
         self.drop_removed_tie_breaks();
+        self.drop_outdated_growth_reports();
         self.prune_dropped_voters();
         self.prune_geographic_ids();
         self.prune_exemptions();
@@ -298,9 +303,16 @@ impl Directory {
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
             Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
             Command::Erase { erasure, id, epoch, key_count, revision } => {
-                self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?
+                self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?;
+                self.note_erasure_in_child(id);
             }
-            Command::ReportErasures { id, report } => self.record_erasures(id, report, author)?,
+            Command::ReportErasures { id, report } => {
+                let has_new_erasure = !report.queued.is_empty();
+                self.record_erasures(id, report, author)?;
+                if has_new_erasure {
+                    self.note_erasure_in_child(id);
+                }
+            }
             Command::ConfirmScrub { node, version, erasures } => self.confirm_scrub(&node, version, &erasures, author),
             Command::ReportScrubError { node, reason } => {
                 self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
@@ -730,4 +742,5 @@ wire_enum!(KeyspaceStep {
     5 => Remove { route_id, frees_names },
     6 => Adopt { id, route },
     7 => Replan(updates),
+    8 => Growth { route_id, step },
 });

@@ -7,7 +7,7 @@ mod tests;
 
 use crate::commands::FINAL_EPOCH;
 use crate::keyspace::txn_scope::order_key;
-use crate::{Directory, Holder, Lifecycle, Namespace, NodeState};
+use crate::{Directory, GrowthStage, Holder, Lifecycle, Namespace, NodeState};
 use concur_base::GroupId;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -26,6 +26,7 @@ impl Directory {
         self.check_erasure_records()?;
         self.check_node_records()?;
         self.check_route_order()?;
+        self.check_growths()?;
         self.check_recovery_state()?;
         self.check_access_state()
     }
@@ -180,6 +181,33 @@ impl Directory {
 
             let ids = BTreeSet::from_iter(routes.iter().map(|route| route.id));
             require(ids.len() == routes.len(), "a keyspace's routes have different ids", name)?;
+        }
+        Ok(())
+    }
+
+    fn check_growths(&self) -> Result<(), String> {
+        for (name, records) in &self.growth_records {
+            for (prefix, record) in records {
+                let listed = self.keyspaces.get(name).and_then(|routes| routes.iter().find(|route| route.prefix == prefix));
+                require(listed.is_some(), "a record of growths belongs to a listed route", (name, prefix))?;
+
+                let generations = Vec::from_iter(record.earlier_routes.iter().chain(listed));
+                let is_chain = generations.is_sorted_by(|earlier, later| earlier.can_grow_to(later.shard_count));
+                require(is_chain, "each route has a multiple of the shards of the one from which it has grown", (name, prefix))?;
+
+                let Some(growth) = &record.growth else { continue };
+                let owner = if growth.stage == GrowthStage::Switched { &growth.children } else { &growth.parents };
+                let is_listed = growth.keyspace == *name && listed == Some(owner);
+                require(is_listed, "the children are listed after the switch, and the parents before it", (name, prefix))?;
+                let is_split = growth.parents.can_grow_to(growth.children.shard_count) && growth.parents.prefix == growth.children.prefix;
+                require(is_split, "the children have their parents' prefix, and a multiple of their number", (name, prefix))?;
+                let may_drain = growth.stage == GrowthStage::Switched;
+                require(may_drain || !growth.parents.is_removing, "parents are removed only after the switch", (name, prefix))?;
+                for (index, report) in &growth.reports {
+                    let is_current = *index < growth.parents.shard_count && self.is_report_current(growth, *index, report);
+                    require(is_current, "a parent's report describes the present groups", (name, prefix, index))?;
+                }
+            }
         }
         Ok(())
     }

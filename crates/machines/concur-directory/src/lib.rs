@@ -25,7 +25,7 @@
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`TieBreak`] lets a namespace with two regions continue in one of them.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
-//! - [`Route`] makes namespaces the shards of a keyspace.
+//! - [`Route`] makes namespaces the shards of a keyspace, and a [`Growth`] gives it more.
 //! - [`Succession`] replaces a namespace that is recovered or restored.
 //! - [`PlacementPlanner`] places a restored namespace, and [`RestorePolicy`] holds the differences between restores.
 //! - [`Lineage`] tells a node which peers belong to its own history.
@@ -87,6 +87,10 @@ pub use erasure::undone::{RECEIPT_LEVEL, UndoneErasure, UndoneErasures, UnknownE
 pub use error::DirectoryError;
 pub use health::outage::Outage;
 pub use health::{alarms, finding};
+pub use keyspace::growth::{Growth, GrowthStage, GrowthStep, PARENT_RETENTION};
+pub use keyspace::growth_progress::{ChildShard, ParentOrder, ParentPhase, ParentProgress, ParentReport};
+pub use keyspace::growth_requests::GROWTH_LEVEL;
+pub use keyspace::growth_view::GrowthView;
 pub use keyspace::route::{
     KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, NewRoute, PREFIX_BYTES_MAX, ROUTES_MAX, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard,
 };

@@ -56,6 +56,8 @@ pub struct Directory {
     pub(crate) scope_orders: BTreeMap<GroupId, ScopeOrder>,
     /// Each keyspace's routes, in key order. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) keyspaces: BTreeMap<String, Vec<Route>>,
+    /// The present and past growths of each keyspace, by prefix. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) growth_records: BTreeMap<String, BTreeMap<Bytes, crate::keyspace::growth::GrowthRecord>>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
     /// The grace period: 0 if the cluster has none, and `None` if it was never set. The directory's encoding omits it.
@@ -458,6 +460,7 @@ impl Wire for Directory {
             scope_orders: _,
             restore_gaps: _,
             keyspaces: _,
+            growth_records: _,
             zones: _,
             erasure_progress: _,
         } = self;

@@ -2,7 +2,7 @@
 
 use crate::{
     AccessExemptions, AuthVersion, Boot, Command, Directory, DirectoryRequest, Environment, ErasureReport, GroupReport, KeyspaceStep,
-    NamespaceSpec, OperatorChange, PairVoter, Placement, QuorumChoice, QuorumOrder, RequestInternals, RestoreGapChange, TieBreak,
+    NamespaceSpec, OperatorChange, PairVoter, Placement, QuorumChoice, QuorumOrder, RequestInternals, RestoreGapChange, Route, TieBreak,
 };
 use concur_base::{Epoch, GroupId, ReplicaId};
 use concur_peers::{Configuration, FIRST_STRATEGIES, Member, Newcomer, Role};
@@ -37,6 +37,10 @@ pub(crate) fn full_directory() -> Directory {
     let (recovery, _) = DirectoryRequest::recover_namespace("app", None).ignore_quorum().into_parts(SUCCESSOR.0);
     let command = directory.prepare(recovery, &environment).unwrap().unwrap();
     directory.execute(command).unwrap();
+
+    let route = Route { id: 1, prefix: "eu/".into(), shard_count: 1, has_stores: true, is_removing: false };
+    directory.growth_record_mut("players", &route.prefix).cancellation = Some("an operator has asked for that".into());
+    directory.keyspaces.insert("players".into(), vec![route]);
     directory
 }
 

@@ -73,10 +73,16 @@ pub struct RouteView {
     pub shards: Vec<String>,
     /// The regions in which they may be.
     pub regions: RegionRule,
-    /// The number of shards that have started, and have confirmed the route's present state.
+    /// The number of shards that have started, have confirmed the route's present state, and are not closed for a growth.
     pub ready_count: u32,
     /// Whether its shards are finishing their transactions, after which they are erased.
     pub is_removing: bool,
+    /// Its growth, until that has removed the old shards or the new ones.
+    pub growth: Option<crate::GrowthView>,
+    /// Why its latest growth was cancelled, if it was.
+    pub cancellation: Option<String>,
+    /// The shards of each route from which it has grown, the oldest route first.
+    pub earlier_routes: Vec<Vec<String>>,
 }
 
 /// The unfinished erasures with a deadline of one namespace, which numbers them from 1.
@@ -326,6 +332,11 @@ impl ClusterView {
     /// The pending recovery or restore of the namespace with this name.
     pub fn succession(&self, name: &str) -> Option<&SuccessionView> {
         self.successions.iter().find(|succession| succession.namespace == name)
+    }
+
+    /// Whether namespaces of the default kind are stores. A listing calls the default machine of any other cluster `custom`.
+    pub(crate) fn has_stores(&self) -> bool {
+        self.namespaces.iter().all(|namespace| !namespace.is_primary || namespace.kind != "custom")
     }
 
     /// The namespaces that serve clients.

@@ -140,6 +140,10 @@ impl<'a> Executor<'a> {
             self.admin.send(DirectoryRequest::bootstrap()).await?;
             return Ok(());
         }
+        // The growth has ended between two listings.
+        if let Some(reason) = cancellation_of(step, view).filter(|_| self.accepted_count > 0) {
+            return Err(Error::failed(format!("the growth was cancelled, because {reason}")));
+        }
         if self.accepted_count >= REPEATS_MAX {
             return Err(Error::failed(match &step.action {
                 Action::SetQuorums { namespace, .. } => {
@@ -230,6 +234,12 @@ fn has_settings(action: &Action) -> bool {
         Action::Create(namespace) => namespace.settings != NamespaceSettings::default(),
         _ => false,
     }
+}
+
+/// Why the latest growth of a route was cancelled, if this step grows it.
+fn cancellation_of<'a>(step: &Step, view: &'a ClusterView) -> Option<&'a String> {
+    let (Subject::Route { keyspace, prefix }, Action::Grow { .. }) = (&step.subject, &step.action) else { return None };
+    view.keyspace(keyspace)?.route(prefix)?.cancellation.as_ref()
 }
 
 /// A namespace's name, or the shards of a route.

@@ -48,6 +48,8 @@ impl Admin {
         for node in reports.nodes {
             for replica in node.replicas {
                 if observed.view.namespace(&replica.namespace).is_some() {
+                    let key_count = observed.key_counts.entry(replica.namespace.clone()).or_default();
+                    *key_count = replica.key_count.max(*key_count);
                     let used_bytes = observed.used_bytes.entry(replica.namespace).or_default();
                     *used_bytes = replica.used_bytes.max(*used_bytes);
                 }

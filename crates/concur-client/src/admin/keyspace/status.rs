@@ -68,11 +68,15 @@ impl KeyspaceStatus {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unhealthy`] if a shard is missing or has no route, has an error, or has an unreachable voter.
+    /// [`ErrorKind::Unhealthy`] if a shard is missing or has no route, has an error, or has an unreachable voter, and if a
+    /// growth cannot continue.
     pub fn check(&self) -> Result {
         let mut errors = self.messages(true);
         errors.extend(missing_shards(&self.directory, &self.keyspace));
         errors.extend(unrouted_shards(&self.directory, Some(&self.keyspace.name)));
+        for growth in self.keyspace.routes.iter().filter_map(|route| route.growth.as_ref()) {
+            errors.extend(growth.obstacle(&self.directory).map(|obstacle| format!("a route is stuck ({growth}): {obstacle}")));
+        }
         if errors.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, errors.join("\n"))) }
     }
 

@@ -164,6 +164,7 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/keyspace/create", ADMIN, "CreateKeyspace"),
     ("concur/admin/keyspace/add-route", ADMIN, "AddRoute"),
     ("concur/admin/keyspace/update", ADMIN, "UpdateKeyspace"),
+    ("concur/admin/keyspace/set-shards", ADMIN, "SetShardCount"),
     ("concur/admin/keyspace/remove-route", ADMIN, "RemoveRoute"),
     ("concur/admin/keyspace/remove", ADMIN, "RemoveKeyspace"),
     ("concur/admin/member/list", ADMIN, "ListMembers"),

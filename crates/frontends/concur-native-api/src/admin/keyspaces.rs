@@ -4,7 +4,7 @@ use super::cluster::DirectoryCall;
 use super::operation::{KeyspaceGoal, OperationHandle};
 use super::{CallResult, Reason, pb};
 use concur_directory::proto::{check_blind_survive, has_blind_survive};
-use concur_directory::{AdminRequest, KeyspaceChange};
+use concur_directory::{AdminRequest, ClusterView, KeyspaceChange};
 use concur_kv_grpc::{directory_error_status, rejection};
 use concur_node::random::random_id;
 use tonic::Response;
@@ -45,9 +45,18 @@ impl DirectoryCall<'_> {
             KeyspaceChange::Remove { .. } => KeyspaceGoal::Removal,
             _ => KeyspaceGoal::Readiness,
         };
-        let view = self.send(AdminRequest::ChangeKeyspace { name: name.clone(), change, seed: random_id() }).await?;
+        let view = self.send(AdminRequest::ChangeKeyspace { name: name.clone(), change: change.clone(), seed: random_id() }).await?;
         let keyspace = view.keyspace(&name).cloned().map(Into::into);
-        let operation = self.operation(&OperationHandle::Keyspace { name, goal }, &view);
+        let handle = growth_handle(&view, &name, &change).unwrap_or(OperationHandle::Keyspace { name, goal });
+        let operation = self.operation(&handle, &view);
         Ok(Response::new(pb::KeyspaceResponse { keyspace, operation, cluster: self.cluster(view) }))
     }
+}
+
+/// The handle of the growth that a change has ordered, if it has.
+fn growth_handle(view: &ClusterView, keyspace: &str, change: &KeyspaceChange) -> Option<OperationHandle> {
+    let KeyspaceChange::SetShardCount { prefix, shard_count } = change else { return None };
+    let children = &view.keyspace(keyspace)?.route(prefix)?.growth.as_ref()?.children;
+    let child = children.first().filter(|_| children.len() == *shard_count as usize)?;
+    Some(OperationHandle::Growth { child: child.clone() })
 }

@@ -13,6 +13,7 @@ pub(super) enum OperationHandle {
     Namespace { name: String, id: GroupId, goal: NamespaceGoal },
     Erasure { namespace: String, id: u64 },
     Keyspace { name: String, goal: KeyspaceGoal },
+    Growth { child: String },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -72,6 +73,7 @@ impl OperationHandle {
             ("keyspace", &["ready", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Readiness }),
             ("keyspace", &["place", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Placement }),
             ("keyspace", &["remove", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Removal }),
+            ("keyspace", &["grow", child]) => Some(Self::Growth { child: child.into() }),
             ("erase", &[name, id]) => Some(Self::Erasure { namespace: name.into(), id: id.parse().ok()? }),
             _ => None,
         }
@@ -111,6 +113,7 @@ impl OperationHandle {
             Self::Keyspace { name, goal: KeyspaceGoal::Readiness } => Goal::KeyspaceReady(name),
             Self::Keyspace { name, goal: KeyspaceGoal::Placement } => Goal::KeyspaceSettled(name),
             Self::Keyspace { name, goal: KeyspaceGoal::Removal } => Goal::KeyspaceRemoved(name),
+            Self::Growth { child } => Goal::RouteGrown(child),
             Self::Erasure { id, .. } => Goal::KeysScrubbed(*id),
         }
     }
@@ -121,7 +124,9 @@ impl OperationHandle {
             Self::Keyspace { name, goal } if *goal != KeyspaceGoal::Removal && view.keyspace(name).is_none() => {
                 return Progress::Failed(format!("the keyspace {name} has been removed"));
             }
-            Self::Keyspace { .. } | Self::Node { .. } | Self::Namespace { goal: NamespaceGoal::Replacement, .. } => return progress,
+            Self::Keyspace { .. } | Self::Growth { .. } | Self::Node { .. } | Self::Namespace { goal: NamespaceGoal::Replacement, .. } => {
+                return progress;
+            }
             Self::Erasure { id, .. } => {
                 view.erasures.iter().filter(|erasure| erasure.id == *id).flat_map(|erasure| &erasure.awaited).collect()
             }
@@ -180,6 +185,7 @@ impl fmt::Display for OperationHandle {
             Self::Keyspace { name, goal: KeyspaceGoal::Readiness } => write!(f, "keyspace/ready/{name}"),
             Self::Keyspace { name, goal: KeyspaceGoal::Placement } => write!(f, "keyspace/place/{name}"),
             Self::Keyspace { name, goal: KeyspaceGoal::Removal } => write!(f, "keyspace/remove/{name}"),
+            Self::Growth { child } => write!(f, "keyspace/grow/{child}"),
             Self::Erasure { namespace, id } => write!(f, "erase/{namespace}/{id}"),
         }
     }

@@ -45,6 +45,7 @@ impl AdminReply {
         directory.erasures.retain(|_, erasure| erasure.group == id);
         directory.erasure_progress.retain(|other, _| *other == id);
         directory.keyspaces.retain(|keyspace, _| crate::keyspace_of_shard(&name) == Some(keyspace));
+        directory.prune_growth_records();
         directory.dropped_voters.clear();
         directory.removed_ids.clear();
         directory.restore_gaps.open.clear();

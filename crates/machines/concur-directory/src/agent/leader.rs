@@ -28,6 +28,8 @@ pub struct LeaderView {
     pub(crate) voters_age: Option<Duration>,
     /// Whether the node has known an order of quorums for this epoch for too long.
     pub(crate) is_order_overdue: bool,
+    /// The growths whose parents the node would remove, by the id of the children's route.
+    pub(crate) overdue_growths: Arc<BTreeSet<u32>>,
 }
 
 impl LeaderView {
@@ -61,6 +63,7 @@ impl LeaderView {
             .chain(listing)
             .chain(directory.seed_orders())
             .chain(directory.route_removals())
+            .chain(directory.growth_commands(&self.overdue_growths, &self.availability))
             .map(Operation::execute)
             .chain(change.map(|change| self.propose(change)))
     }

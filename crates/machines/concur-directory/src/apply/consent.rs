@@ -28,7 +28,7 @@ pub enum Consent {
     /// `tolerance:NAME`: a step may lower the number of node, zone or region failures that it survives.
     Tolerance(String),
     /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads or slower writes, need a login, be refused
-    /// writes by a quota, or lose history.
+    /// writes by a quota, or lose history or their locks.
     Clients(String),
     /// `open:NAME`: it may admit clients without a login, although the cluster is protected.
     Open(String),

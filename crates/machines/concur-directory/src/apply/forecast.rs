@@ -134,7 +134,7 @@ impl ClusterView {
     }
 }
 
-fn find_new_nodes(spec: &ClusterSpec, view: &ClusterView) -> Vec<String> {
+pub(super) fn find_new_nodes(spec: &ClusterSpec, view: &ClusterView) -> Vec<String> {
     let mut names = Vec::new();
     for desired in &spec.nodes {
         match view.nodes.iter().find(|node| node.name.eq_ignore_ascii_case(&desired.name)) {
@@ -217,10 +217,10 @@ fn final_voters(model: &Model, id: GroupId) -> Option<BTreeSet<String>> {
     Some(settled.namespace(id).voters())
 }
 
-/// The namespaces and shards whose voters a step of the plan chooses.
+/// The namespaces and shards whose voters a step of the plan chooses, or that it replaces.
 fn placed_namespaces<'a>(plan: &'a ChangePlan, view: &'a ClusterView) -> BTreeSet<&'a String> {
     let mut names = BTreeSet::new();
-    for step in plan.steps().filter(|step| matches!(step.action, Action::Place(_) | Action::PreferVoters(_))) {
+    for step in plan.steps().filter(|step| matches!(step.action, Action::Place(_) | Action::PreferVoters(_) | Action::Grow { .. })) {
         match &step.subject {
             Subject::Namespace(name) => names.extend([name]),
             Subject::Route { keyspace, prefix } => {

@@ -2,14 +2,16 @@
 //!
 //! It runs the nodes' own functions, but without delays: a learner catches up at once, and a leaver erases its copy at once.
 
+use super::differences::describe_names;
 use super::spec::{is_live, present_observers};
 use super::{FindStrategy, Layout, Replica, Tolerance};
 use crate::commands::new_namespace;
 use crate::keyspace::route::ShardName;
 use crate::state::Listing;
 use crate::{
-    Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, FailureDomains, GroupReport, Holder,
-    Namespace, NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, RequestInternals, Route, Survival, next_change, plan_step,
+    Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, FailureDomains, GroupReport, Growth,
+    Holder, KeyspaceView, Namespace, NamespaceView, NewNode, Node, ParentReport, Placement, QuorumChoice, Region, RequestInternals, Route,
+    Survival, next_change, plan_step,
 };
 use concur_base::helpers::{CollectMap, fnv1a};
 use concur_base::{GroupId, ReplicaId};
@@ -86,14 +88,29 @@ impl Model {
             model.add_namespace(namespace);
         }
         for keyspace in &view.keyspaces {
-            let routes = keyspace.routes.iter().filter_map(|route| {
-                let id = ShardName::parse(route.shards.first()?)?.route_id;
-                let shard_count = route.shards.len() as u32;
-                Some(Route { id, prefix: route.prefix.clone(), shard_count, has_stores: true, is_removing: route.is_removing })
-            });
-            model.directory.keyspaces.insert(keyspace.name.clone(), routes.collect());
+            model.add_keyspace(keyspace, view.has_stores());
         }
         model
+    }
+
+    fn add_keyspace(&mut self, keyspace: &KeyspaceView, has_stores: bool) {
+        let mut routes = Vec::new();
+        for listed in &keyspace.routes {
+            let route_of = |shards: &[String]| {
+                let id = ShardName::parse(shards.first()?)?.route_id;
+                let shard_count = shards.len() as u32;
+                Some(Route { id, prefix: listed.prefix.clone(), shard_count, has_stores, is_removing: listed.is_removing })
+            };
+            routes.extend(route_of(&listed.shards));
+
+            if let Some(view) = &listed.growth
+                && let Some((parents, children)) = route_of(&view.parents).zip(route_of(&view.children))
+            {
+                let reports = (0..).zip(view.progress.iter().cloned().map(ParentReport::without_groups)).collect();
+                self.directory.put_growth(Growth { stage: view.stage, reports, ..Growth::new(&keyspace.name, parents, children) });
+            }
+        }
+        self.directory.keyspaces.insert(keyspace.name.clone(), routes);
     }
 
     /// Adds the nodes that a description lists and that have yet to join. A change that needs one then has an obstacle, and is not invalid.
@@ -140,6 +157,18 @@ impl Model {
     pub(super) fn missing_nodes(&self) -> BTreeSet<&String> {
         let without_disk = self.directory.nodes.iter().filter(|(_, node)| !node.has_disk()).map(|(name, _)| name);
         without_disk.chain(&self.environment.availability.unreachable).collect()
+    }
+
+    pub(super) fn describe_missing_nodes(&self) -> String {
+        format!("it needs nodes that are not running ({}); start them first", describe_names(self.missing_nodes()))
+    }
+
+    /// Lets every namespace record its rule, as it does at the end of a move.
+    pub(super) fn enforce_rules(&mut self) {
+        for id in Vec::from_iter(self.directory.namespaces.keys().copied()) {
+            let regions = self.directory.allowed_regions(&self.namespace(id).spec.regions).map(Vec::from_iter);
+            self.directory.namespaces.entry(id).and_modify(|namespace| namespace.configuration.allowed_regions = regions);
+        }
     }
 
     /// The same cluster after its missing nodes have returned.

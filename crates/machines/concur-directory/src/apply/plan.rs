@@ -1,7 +1,7 @@
 //! The result of planning: a [`ChangePlan`], or a [`PlanError`].
 
 use super::{Consent, Difference, Layout, Risk, Step, Subject, Tolerance};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Everything that separates a cluster from its description.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +35,8 @@ pub struct PlannedChange {
     pub risks: Vec<Risk>,
     /// Why it cannot be made now, such as an unreachable voter.
     pub obstacle: Option<String>,
+    /// For a growth, how many of the new shards each node is expected to get.
+    pub new_shard_counts: BTreeMap<String, u32>,
 }
 
 /// Why a description cannot be applied.
@@ -94,6 +96,7 @@ impl PlannedChange {
             lowest_tolerance: None,
             risks: Vec::new(),
             obstacle: None,
+            new_shard_counts: BTreeMap::new(),
         }
     }
 

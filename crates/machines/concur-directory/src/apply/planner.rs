@@ -6,6 +6,7 @@ use super::differences::{UNSET, changed_settings, describe_names, group_differen
 use super::geography::{
     add_primary_risks, check_feature_level, explain_spread_of_votes, lead_action, repair_action, repair_differences, tie_break_risks,
 };
+use super::growth::GrowthPlanner;
 use super::immutable::{check_immutable_fields, check_kind_of_voters};
 use super::model::Model;
 use super::nodes::compare_nodes;
@@ -207,16 +208,14 @@ impl Planner<'_> {
         match present {
             Some(present) => {
                 check_immutable_fields(&change.subject, present, desired)?;
-                self.plan_groups(&mut change, &[present], &goal)?;
+                self.plan_groups(&mut change, &[present], &goal, 1)?;
                 // The leader acts on the setting only after the step that stores it.
                 if let Some(reason) = present.describe_local_reads_wait().filter(|_| change.steps.is_empty()) {
                     change.steps.push(change.subject.step(Action::Await(reason)));
                 }
             }
             None => {
-                // A listing calls the default machine of a cluster without stores `custom`.
-                let has_stores = view.namespaces.iter().all(|namespace| !namespace.is_primary || namespace.kind != "custom");
-                change.differences.extend(immutable_values(desired, if has_stores { "store" } else { "custom" }));
+                change.differences.extend(immutable_values(desired, if view.has_stores() { "store" } else { "custom" }));
                 let settings = self.creation_settings(&goal, view.default_settings.lead.clone());
                 self.plan_creation(&mut change, desired.creation(settings.clone()), &DesiredGroup { settings, ..goal })?;
             }
@@ -270,17 +269,23 @@ impl Planner<'_> {
         if present.is_removing {
             return Err(PlanError::NotReady(format!("the {subject} is being removed; retry when it is gone, or omit it from the file")));
         }
-        if shard_count != desired.shard_count as usize {
-            let reason =
-                format!("its number of shards is fixed at {shard_count}; to get more, copy the keyspace with `concur keyspace copy`");
-            return Err(PlanError::invalid(&subject, Some("shards"), reason));
-        }
 
         let view = &self.observation.view;
         let shards: Option<Vec<&NamespaceView>> = present.shards.iter().map(|name| view.namespace(name).filter(|it| is_live(it))).collect();
         let shards =
             shards.ok_or_else(|| PlanError::NotReady(format!("the {subject} is only partly restored; restore its other shards")))?;
-        self.plan_groups(change, &shards, goal)?;
+        let part_count = (u64::from(desired.shard_count) / shard_count.max(1) as u64).max(1);
+        self.plan_groups(change, &shards, goal, part_count)?;
+        if present.growth.is_some() && change.differences.iter().any(|difference| matches!(difference.key, "regions" | "jurisdiction")) {
+            change.obstacle = Some("its regions cannot change until its growth has ended, and its spare shards are removed".into());
+        }
+
+        let has_higher_quota = |shard: &&NamespaceView| {
+            let present_quota = DesiredGroup::of(view, shard, self.spec.default_quota_bytes).settings.quota_bytes;
+            goal.settings.quota_bytes.is_some_and(|quota| Some(quota) < present_quota)
+        };
+        let growth_planner = GrowthPlanner { spec: self.spec, view, model: &self.model, route: present };
+        growth_planner.plan(change, desired.shard_count, shards.iter().any(has_higher_quota))?;
 
         if change.steps.is_empty() && (present.ready_count as usize) < shard_count {
             change.steps.push(subject.step(Action::Await(format!("{} of {shard_count} shards are ready", present.ready_count))));
@@ -300,7 +305,7 @@ impl Planner<'_> {
         {
             let mut healed = self.model.healed();
             healed.send(request).map_err(|error| PlanError::invalid(&change.subject, creation_key(&error, goal), error))?;
-            change.obstacle = Some(self.describe_missing_nodes());
+            change.obstacle = Some(self.model.describe_missing_nodes());
             self.model.directory.namespaces = healed.directory.namespaces;
             self.model.directory.keyspaces = healed.directory.keyspaces;
         }
@@ -314,8 +319,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Plans the change of one namespace, or of all shards of a route.
-    fn plan_groups(&mut self, change: &mut PlannedChange, namespaces: &[&NamespaceView], goal: &DesiredGroup) -> Result<(), PlanError> {
+    /// Plans the change of one namespace, or of all shards of a route. A growth divides each into `part_count` shards.
+    fn plan_groups(
+        &mut self,
+        change: &mut PlannedChange,
+        namespaces: &[&NamespaceView],
+        goal: &DesiredGroup,
+        part_count: u64,
+    ) -> Result<(), PlanError> {
         let view = &self.observation.view;
         let subject = change.subject.clone();
         // A file that omits `open` closes what an earlier one has opened, and leaves an upgrade's exemption to the operator.
@@ -340,7 +351,7 @@ impl Planner<'_> {
             needs_placement |= goal.regions.is_some() && goal.regions != present.regions;
 
             let changed = changed_settings(&present.settings, &goal.settings);
-            let used_bytes = self.observation.used_bytes.get(&namespace.name).copied();
+            let used_bytes = self.observation.used_bytes.get(&namespace.name).map(|bytes| bytes / part_count);
             change.add_risks(setting_risks(subject.name(), &present.settings, &changed, used_bytes));
             settings = settings.or(&changed);
 
@@ -501,7 +512,7 @@ impl Planner<'_> {
         let healed: Vec<Rehearsal> = groups.iter().map(Rehearsal::healed).collect();
         let path = best_path(&healed, goal, orders);
         let path = path.map_err(|refusal| PlanError::invalid(&change.subject, Some(refusal.key), refusal.error))?;
-        change.obstacle.get_or_insert(self.describe_missing_nodes());
+        change.obstacle.get_or_insert(self.model.describe_missing_nodes());
         Ok(path)
     }
 
@@ -537,10 +548,6 @@ impl Planner<'_> {
         let is_expected = |name: &&String| self.model.directory.nodes.contains_key(*name) && self.observation.view.node(name).is_none();
         let name = settings.lead.iter().flatten().find(is_expected)?;
         Some(format!("its preferred leader {name} has not joined the cluster; start it first"))
-    }
-
-    fn describe_missing_nodes(&self) -> String {
-        format!("it needs nodes that are not running ({}); start them first", describe_names(self.model.missing_nodes()))
     }
 }
 

@@ -6,6 +6,7 @@
 use super::consent::{opening_risk, residency_risks, scope_risk, setting_risks};
 use super::decline::{decline_risk, first_decline};
 use super::differences::changed_settings;
+use super::growth::growth_risk;
 use super::model::{INCARNATION, Model};
 use super::spec::{DesiredGroup, is_live};
 use super::{FindStrategy, Observation, Risk, Tolerance};
@@ -51,8 +52,11 @@ pub fn request_risks(before: &Observation, after: &ClusterView, find_strategy: F
 
     let is_new = |namespace: &&NamespaceView| before.view.namespace(&namespace.name).is_none_or(|old| old.id != namespace.id);
     for new in after.namespaces.iter().filter(|namespace| is_live(namespace)).filter(is_new) {
-        let risk = opening_risk(new.keyspace.as_ref().unwrap_or(&new.name), &new.spec.settings).filter(|risk| !risks.contains(risk));
-        risks.extend(risk);
+        let owner = new.keyspace.as_ref().unwrap_or(&new.name);
+        // A child is no more open than its parent.
+        let is_child = new_model.directory.is_growth_child(&new.name);
+        let risk = if is_child { Some(growth_risk(owner)) } else { opening_risk(owner, &new.spec.settings) };
+        risks.extend(risk.filter(|risk| !risks.contains(risk)));
     }
     risks
 }

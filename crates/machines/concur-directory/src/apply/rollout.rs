@@ -6,6 +6,7 @@
 
 use super::differences::UNSET;
 use super::geography::REPAIR_KEY;
+use super::growth::cancellation_error;
 use super::planner::plan_with_repairs;
 use super::{
     Action, ChangePlan, ClusterSpec, Consent, Difference, FindStrategy, Observation, PlanError, PlannedChange, Risk, Step, Subject,
@@ -118,7 +119,7 @@ impl Rollout {
             Err(error) => return Err(PlanError::Conflict(format!("the cluster has changed since the plan was made: {error}"))),
         };
         for change in &plan.changes {
-            self.check_approved(change)?;
+            self.check_approved(change).map_err(|error| cancellation_error(change, &observation.view).unwrap_or(error))?;
         }
 
         // Once a namespace exists, a new plan lists its remaining steps later than the approved one does.

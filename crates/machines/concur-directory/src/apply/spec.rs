@@ -141,7 +141,7 @@ impl DesiredRoute {
         if let Some(Voters::Pinned(_)) = group.voters {
             group.voters = None;
         }
-        Some(Self { prefix: route.prefix.clone(), shard_count: route.shards.len() as u32, group })
+        Some(Self { prefix: route.prefix.clone(), shard_count: route.ordered_shard_count(), group })
     }
 }
 

@@ -53,6 +53,16 @@ pub enum Action {
     CreateKeyspace,
     /// Adds a route, and creates its shards.
     AddRoute(Box<NewRoute>),
+    /// Grows a route, and waits until its new shards have opened.
+    Grow {
+        /// The new number of shards.
+        shard_count: u32,
+    },
+    /// Cancels the growth of a route.
+    CancelGrowth {
+        /// The number of shards that the route keeps.
+        shard_count: u32,
+    },
     /// Orders a placement and a residency rule together, and a `lead` that guides the choice. Newcomers catch up before voters leave.
     Place(Box<NamespaceUpdate>),
     /// Sets the preferred voters of the namespace that is on every node.
@@ -114,6 +124,10 @@ impl Step {
             Action::Create(namespace) => DirectoryRequest::create_namespace(*namespace),
             Action::CreateKeyspace => DirectoryRequest::change_keyspace(name, KeyspaceChange::Create),
             Action::AddRoute(route) => DirectoryRequest::change_keyspace(name, KeyspaceChange::AddRoute(*route)),
+            Action::Grow { shard_count } | Action::CancelGrowth { shard_count } => {
+                let Subject::Route { prefix, .. } = &self.subject else { return None };
+                DirectoryRequest::change_keyspace(name, KeyspaceChange::SetShardCount { prefix: prefix.clone(), shard_count })
+            }
             Action::Place(update) => self.subject.update(*update),
             Action::PreferVoters(voters) => DirectoryRequest::set_voters(name, voters),
             Action::SetObservers(observers) => self.subject.update(NamespaceUpdate { observers: Some(observers), ..no_update }),
@@ -155,6 +169,8 @@ impl fmt::Display for Step {
             Action::SetZone(None) => write!(f, "withdraw the stated region of {name}"),
             Action::Create(_) | Action::CreateKeyspace => write!(f, "create the {}", self.subject),
             Action::AddRoute(route) => write!(f, "add {name}, with {}", pluralise(route.shard_count as usize, "shard")),
+            Action::Grow { shard_count } => write!(f, "grow {name} to {shard_count} shards"),
+            Action::CancelGrowth { .. } => write!(f, "cancel the growth of {name}"),
             Action::Place(update) => write!(f, "place {name} {}", describe_placement(update)),
             Action::PreferVoters(voters) if voters.is_empty() => write!(f, "let the cluster choose the voters of {name}"),
             Action::PreferVoters(voters) => write!(f, "move the votes of {name} to {}", voters.join(", ")),

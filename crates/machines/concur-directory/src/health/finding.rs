@@ -79,6 +79,7 @@ causes! {
     Inconsistent = "inconsistent", Critical;
     QuotaExceeded = "quota_exceeded", Critical;
     ShardsMissing = "shards_missing", Critical;
+    ShardsClosed = "shards_closed", Critical;
 
     NodeUnreachable = "node_unreachable", Error;
     NodeStarting = "node_starting", Error;
@@ -102,6 +103,7 @@ causes! {
     MoveBlocked = "move_blocked", Error;
     OutsideRule = "outside_rule", Error;
     ShardsUnrouted = "shards_unrouted", Error;
+    GrowthStalled = "growth_stalled", Error;
     MachineFailing = "machine_failing", Error;
     SettingIneffective = "setting_ineffective", Error;
     OtherError = "other_error", Error;

@@ -1,6 +1,7 @@
 //! Validates the changes of keyspaces, and refuses the changes that would separate a shard from its route.
 
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
+use crate::keyspace::growth_requests::unfinished_growth_error;
 use crate::keyspace::route::{KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_shard_voters;
@@ -8,15 +9,15 @@ use crate::placement::survival::check_survival;
 use crate::request::admin::check_name;
 use crate::request::history::HistoryTarget;
 use crate::{
-    AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
+    AdminRequest, Command, Directory, Environment, GroupReport, Growth, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
 };
 use bytes::Bytes;
-use concur_base::helpers::fnv1a;
+use concur_base::helpers::{fnv1a, pluralise};
 use concur_base::{GroupId, Remedy, Wire};
 use concur_peers::{FIRST_STRATEGIES, TRANSACTION_LEVEL};
 
-type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;
+pub(super) type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;
 
 impl Directory {
     pub(crate) fn prepare_keyspace(&self, name: &str, change: KeyspaceChange, seed: u64, environment: &Environment) -> Prepared {
@@ -46,6 +47,9 @@ impl Directory {
             KeyspaceChange::Update { prefix, update } => {
                 self.prepare_shard_updates(name, self.find_route(name, prefix)?, &update, environment)
             }
+            KeyspaceChange::SetShardCount { prefix, shard_count } => {
+                self.prepare_shard_count(name, self.require_route(name, &prefix)?, shard_count, seed, environment)
+            }
             KeyspaceChange::RemoveRoute { prefix, force } => self.prepare_route_removal(name, Some(prefix), force, environment),
             KeyspaceChange::Remove { force } => self.prepare_route_removal(name, None, force, environment),
         }
@@ -62,6 +66,8 @@ impl Directory {
         let rule_advice = "it has the regions of its route; change them with `concur keyspace set`";
         let (name, advice) = match request {
             AdminRequest::CreateNamespace { name, .. } => (name, "choose another name"),
+            // A parent that is lost for good would otherwise never finish its transactions.
+            AdminRequest::RemoveNamespace { name, force: true } if self.is_superseded_parent(name) => return Ok(()),
             AdminRequest::RemoveNamespace { name, .. } if live(name).is_some() => (name, "remove its route or its keyspace instead"),
             AdminRequest::SetTxnScope { name, .. } => (name, "its transaction scope cannot change"),
             AdminRequest::UpdateNamespace { name, update } if update.regions.as_ref().is_some_and(|rule| changes_rule(name, rule)) => {
@@ -72,6 +78,11 @@ impl Directory {
         };
         self.keyspace_of(name)
             .map_or(Ok(()), |keyspace| Err(Invalid(format!("`{name}` is a shard of the keyspace `{keyspace}`: {advice}").into())))
+    }
+
+    /// Whether a namespace is a parent in a growth whose children are all open.
+    fn is_superseded_parent(&self, name: &str) -> bool {
+        self.is_outgoing_parent(name) && self.growth_of(name).is_some_and(Growth::has_opened)
     }
 
     /// Checks that a missing shard is restored to the regions of the rest of its route.
@@ -89,15 +100,18 @@ impl Directory {
 
     /// The id of the route with this prefix. `None` stands for all routes.
     fn find_route(&self, name: &str, prefix: Option<Bytes>) -> Result<Option<u32>, DirectoryError> {
-        let routes = self.routes(name)?;
-        let Some(prefix) = prefix else { return Ok(None) };
+        self.routes(name)?;
+        prefix.map(|prefix| Ok(self.require_route(name, &prefix)?.id)).transpose()
+    }
+
+    fn require_route(&self, name: &str, prefix: &[u8]) -> Result<&Route, DirectoryError> {
         let unknown = || {
             NotFound(
                 Remedy::ListKeyspaces
-                    .with(format!("the keyspace `{name}` has no route `{}`; `concur keyspace show {name}` lists them", show(&prefix))),
+                    .with(format!("the keyspace `{name}` has no route `{}`; `concur keyspace show {name}` lists them", show(prefix))),
             )
         };
-        routes.iter().find(|route| route.prefix == prefix).map(|route| Some(route.id)).ok_or_else(unknown)
+        self.routes(name)?.iter().find(|route| route.prefix == prefix).ok_or_else(unknown)
     }
 
     fn check_repeated_route(&self, name: &str, route: &Route, new: &NewRoute) -> Result<(), DirectoryError> {
@@ -114,7 +128,8 @@ impl Directory {
         } else if route.prefix != new.prefix {
             AlreadyExists(format!("the prefix `{}` overlaps {subject}; a key's route never changes", show(&new.prefix)).into())
         } else if route.shard_count != new.shard_count {
-            AlreadyExists(format!("{subject} exists, and its number of shards is fixed at {}", route.shard_count).into())
+            let shards = pluralise(route.shard_count as usize, "shard");
+            AlreadyExists(format!("{subject} exists with {shards}; to get more, raise `shards` in the cluster's file, and apply it").into())
         } else if shards.len() < route.shard_count as usize {
             NotReady(format!("{subject} is only partly restored; restore its other shards, or remove it").into())
         } else if !shards.iter().any(|(_, shard)| is_as_requested(&shard.spec)) {
@@ -142,29 +157,22 @@ impl Directory {
                 format!("a route's prefix has at most {PREFIX_BYTES_MAX} bytes, and no `{{`, which begins a hash tag").into(),
             ));
         }
-        if self.routes(name)?.len() >= ROUTES_MAX || self.namespaces.len() + shard_count as usize > NAMESPACES_MAX {
-            return Err(Impossible(
-                format!("a keyspace has at most {ROUTES_MAX} routes, and a cluster {NAMESPACES_MAX} namespaces").into(),
-            ));
+        if self.routes(name)?.len() >= ROUTES_MAX {
+            return Err(Impossible(format!("a keyspace has at most {ROUTES_MAX} routes").into()));
         }
-        // A shard that the recovered copy lacks may still report an overlapping route.
-        if self.is_paused() {
-            return Err(NotReady(
-                Remedy::ResumeDirectory.with("the recovered directory is paused; run `concur namespace recover @directory --resume` first"),
-            ));
-        }
-        self.check_routes_known(name)?;
+        self.check_room_for_shards(name, shard_count)?;
         check_shared_spec(placement == Placement::Pinned, &settings, environment)?;
         HistoryTarget { name, kind: "", is_per_key: false }.check(&mut settings, environment)?;
         let spec = NamespaceSpec { placement, regions, observers: None, settings };
         self.check_spec(GroupId(0), &spec, environment)?;
         check_survival(&spec, &strategy, environment)?;
-        let random = |index: u32| fnv1a((index, fnv1a(seed.to_le_bytes())).to_bytes());
+        let random = |index: u32| random_number(seed, index);
         let route = Route { id: random(u32::MAX) as u32, prefix, shard_count, has_stores: environment.has_stores, is_removing: false };
         let (pinned, mut shards) = (NamespaceSpec { placement: Placement::Pinned, ..spec.clone() }, Vec::new());
+        let specs = vec![spec.clone(); shard_count as usize];
         let chosen = environment
             .availability
-            .among_fit_nodes(&NamespaceNeeds::new("", &strategy), |nodes| choose_shard_voters(self, &spec, shard_count, nodes))?;
+            .among_fit_nodes(&NamespaceNeeds::new("", &strategy), |nodes| choose_shard_voters(self, &specs, nodes))?;
         let is_provisional = self.needs_provisional_epoch(name, environment);
         for (name, voters) in route.shard_names(name).zip(chosen) {
             let id = GroupId(random(shards.len() as u32));
@@ -175,6 +183,22 @@ impl Directory {
         }
         let initial_commands = environment.initial_commands_for(&spec);
         Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands }))
+    }
+
+    /// Checks that a keyspace can get a route with this number of new shards.
+    pub(super) fn check_room_for_shards(&self, name: &str, shard_count: u32) -> Result<(), DirectoryError> {
+        let present_count = self.namespaces.len();
+        if present_count + shard_count as usize > NAMESPACES_MAX {
+            let reason = format!("a cluster has at most {NAMESPACES_MAX} namespaces, and {shard_count} shards would join {present_count}");
+            return Err(Impossible(reason.into()));
+        }
+        // A shard that the recovered copy lacks may still report an overlapping route.
+        if self.is_paused() {
+            return Err(NotReady(
+                Remedy::ResumeDirectory.with("the recovered directory is paused; run `concur namespace recover @directory --resume` first"),
+            ));
+        }
+        self.check_routes_known(name)
     }
 
     fn prepare_restored_route(&self, name: &str, shard: &str, prefix: Bytes, shard_count: u32) -> Prepared {
@@ -199,7 +223,11 @@ impl Directory {
         }
         let mut updates = Vec::new();
         let mut needs_replanning = false;
-        for (_, shard) in self.shards_of(name, route_id) {
+        for (_, shard) in self.shards_with_hidden(name, route_id) {
+            let changes_regions = update.regions.as_ref().is_some_and(|rule| *rule != shard.spec.regions);
+            if let Some(growth) = self.growth_of(&shard.name).filter(|_| changes_regions) {
+                return Err(unfinished_growth_error(growth));
+            }
             let command = self.prepare_update(&shard.name, update.clone(), environment)?;
             needs_replanning |= matches!(command, Command::Replan { .. });
             updates.push(match command {
@@ -220,7 +248,11 @@ impl Directory {
         if route_id.is_none() && !force {
             self.check_routes_known(name)?;
         }
-        let mut holders = self.shards_of(name, route_id).flat_map(|(_, shard)| shard.holders.keys());
+        let growth = self.select_routes(name, route_id).pop().and_then(|route| self.growth_at(name, &route.prefix));
+        if let Some(growth) = growth.filter(|growth| route_id.is_some() && !force && !growth.has_opened()) {
+            return Err(unfinished_growth_error(growth));
+        }
+        let mut holders = self.shards_with_hidden(name, route_id).flat_map(|(_, shard)| shard.holders.keys());
         if let Some(node) = holders.find(|node| !force && environment.availability.unreachable.contains(*node)) {
             return Err(NotReady(Remedy::ForceRemoval.with(format!(
                 "{node} cannot be reached, and would keep shards of `{name}`; add --force to have them erased when the node returns"
@@ -249,6 +281,11 @@ fn check_shared_spec(names_members: bool, settings: &NamespaceSettings, environm
     Ok(())
 }
 
-fn show(prefix: &[u8]) -> String {
+/// The id of a new route's shard with this index. That of the route has the index `u32::MAX`.
+pub(super) fn random_number(seed: u64, index: u32) -> u64 {
+    fnv1a((index, fnv1a(seed.to_le_bytes())).to_bytes())
+}
+
+pub(super) fn show(prefix: &[u8]) -> String {
     String::from_utf8_lossy(prefix).escape_debug().take(PREFIX_BYTES_MAX).collect()
 }

@@ -24,7 +24,7 @@ pub(crate) const SCOPE_PREFIX: &str = "keyspace.";
 pub struct NewRoute {
     /// The prefix of its keys. It must not overlap another route's.
     pub prefix: Bytes,
-    /// The number of its shards, from 1 to 256. It never changes.
+    /// The number of its shards, from 1 to 256. It can later [grow](crate::KeyspaceChange::SetShardCount) to a multiple.
     pub shard_count: u32,
     /// The name of the shards' strategy.
     pub strategy: String,
@@ -86,7 +86,17 @@ impl NewRoute {
 impl Route {
     /// The namespaces of its shards, by index.
     pub fn shard_names(&self, keyspace: &str) -> impl Iterator<Item = String> {
-        (0..self.shard_count).map(move |index| format!("{keyspace}.{:08x}.{index:03}", self.id))
+        (0..self.shard_count).map(move |index| self.shard_name(keyspace, index))
+    }
+
+    /// The namespace of its shard with this index.
+    pub fn shard_name(&self, keyspace: &str, index: u32) -> String {
+        format!("{keyspace}.{:08x}.{index:03}", self.id)
+    }
+
+    /// Whether the keys of each shard of a route with this number would all come from one of its shards.
+    pub(crate) fn can_grow_to(&self, shard_count: u32) -> bool {
+        shard_count > self.shard_count && shard_count.is_multiple_of(self.shard_count)
     }
 
     pub(crate) fn overlaps(&self, prefix: &[u8]) -> bool {

@@ -190,6 +190,8 @@ struct Group<'a> {
     lacks_quorum: bool,
     /// The number of a shard's route.
     route: Option<usize>,
+    /// Whether it is a shard that a growth will replace. It is repaired, but not moved for balance.
+    is_outgoing: bool,
 }
 
 impl Group<'_> {
@@ -287,6 +289,7 @@ impl<'a> Planner<'a> {
             let unfit_nodes = availability.missing_extensions.unfit_nodes(&NamespaceNeeds::of(&namespace.configuration));
             planner.groups.push(Group {
                 route,
+                is_outgoing: directory.is_outgoing_parent(&namespace.name),
                 id,
                 namespace,
                 intent: planner.intent_of(&namespace.spec),
@@ -371,6 +374,7 @@ impl<'a> Planner<'a> {
             // A move briefly needs every member, and neither a better place nor balance is worth the risk.
             _ if is_moving || group.voters.intersects(self.unreachable) || group.lacks_quorum => None,
             Phase::Improvement => self.improve(group),
+            Phase::Route | Phase::Overload | Phase::Balance if group.is_outgoing => None,
             Phase::Route => self.balance_route(group),
             Phase::Overload => self.balance(group, self.mean_load + 1),
             Phase::Balance => self.balance(group, 0),

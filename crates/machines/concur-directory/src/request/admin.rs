@@ -242,6 +242,14 @@ pub enum KeyspaceChange {
         /// The changes, without members or ports.
         update: NamespaceUpdate,
     },
+    /// Grows a route to a multiple of its number of shards, while it serves clients. Holders lose their locks and leases once, and the
+    /// route's revision history ends. Until the new shards take over, the old number cancels the growth. It needs feature level 9.
+    SetShardCount {
+        /// The route's prefix.
+        prefix: Bytes,
+        /// The number of shards.
+        shard_count: u32,
+    },
     /// Removes a route once its transactions have ended, and erases its data.
     RemoveRoute {
         /// Its prefix.
@@ -480,6 +488,7 @@ wire_enum!(KeyspaceChange {
     2 => Update { prefix, update },
     3 => RemoveRoute { prefix, force },
     4 => Remove { force },
+    5 => SetShardCount { prefix, shard_count },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 

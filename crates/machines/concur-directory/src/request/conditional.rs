@@ -21,7 +21,7 @@ impl ConditionalRequest {
                 | AdminRequest::SetVoters { .. }
                 | AdminRequest::OrderQuorums { .. }
                 | AdminRequest::SetTxnScope { .. }
-                | AdminRequest::ChangeKeyspace { change: KeyspaceChange::Update { .. }, .. }
+                | AdminRequest::ChangeKeyspace { change: KeyspaceChange::Update { .. } | KeyspaceChange::SetShardCount { .. }, .. }
         );
         if !is_supported {
             return Err(DirectoryError::Invalid(

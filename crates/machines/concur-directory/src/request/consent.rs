@@ -19,7 +19,8 @@ impl AdminRequest {
             | Self::RemoveNode { .. }
             | Self::SetVoters { .. }
             | Self::OrderQuorums { .. }
-            | Self::SetTxnScope { .. } => true,
+            | Self::SetTxnScope { .. }
+            | Self::ChangeKeyspace { change: KeyspaceChange::SetShardCount { .. }, .. } => true,
             request => request.update().is_some_and(|update| *update != NamespaceUpdate::default()),
         }
     }

@@ -1,5 +1,6 @@
 //! [`Goal`] says from a listing of the directory how far an operation has come. Servers and clients evaluate it alike.
 
+use crate::keyspace::growth_view::growth_progress;
 use crate::{ClusterView, NamespaceState, NamespaceView, NodeState, NodeView};
 use concur_base::GroupId;
 
@@ -65,6 +66,8 @@ pub enum Goal<'a> {
     KeyspaceSettled(&'a str),
     /// The holders have deleted the keyspace's removed shards.
     KeyspaceRemoved(&'a str),
+    /// All new shards of a growth are open. This is the namespace of one of them.
+    RouteGrown(&'a str),
 }
 
 /// The state of an operation.
@@ -123,6 +126,7 @@ impl Goal<'_> {
             }
             Self::KeysScrubbed(id) => scrub_progress(view, id),
             Self::ErasuresFinished { id, number } => backlog_progress(view, id, number),
+            Self::RouteGrown(child) => growth_progress(view, child),
             Self::KeyspaceReady(name) => keyspace_progress(view, name),
             Self::KeyspaceSettled(name) => match keyspace_progress(view, name) {
                 Progress::Done => shards_progress(
@@ -159,6 +163,7 @@ impl Goal<'_> {
             Self::NamespaceReplaced { name, id } => {
                 return (view.succession(name)?.id == id).then(|| format!("To withdraw it, run `concur namespace cancel {name}`"));
             }
+            Self::RouteGrown(_) => return Some("Until the new shards take over, the old number of shards withdraws it".into()),
             Self::ErasuresFinished { .. } => return Some("It cannot be withdrawn, because the keys are deleted".into()),
             Self::NamespaceErased { .. } | Self::CopiesReleased(_) | Self::KeysScrubbed(_) | Self::KeyspaceRemoved(_) => {
                 return Some("It cannot be withdrawn, because the holders delete the data at once".into());

@@ -513,6 +513,16 @@ impl Assessment<'_> {
     /// Replaces an equal finding, which several members may report.
     fn add(&mut self, finding: impl Into<pb::Finding>) {
         let finding = pb::Finding { namespace: self.namespace.name.clone(), ..finding.into() };
+        // A closed child has no users yet, and the keys that fill a sealed parent are served by its children.
+        let is_expected = self.directory.is_some_and(|directory| match finding.known_cause() {
+            Some(Cause::Open | Cause::UsersRefused) => directory.is_closed_child(&finding.namespace),
+            Some(Cause::QuotaExceeded | Cause::QuotaLow) => directory.is_sealed_parent(&finding.namespace),
+            _ => false,
+        });
+        if is_expected {
+            return;
+        }
+
         self.findings.retain(|other| other.text() != finding.text() || !(other.node.is_empty() || other.node == finding.node));
         self.findings.push(finding);
     }

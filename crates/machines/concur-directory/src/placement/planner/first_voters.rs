@@ -46,18 +46,17 @@ pub(crate) fn choose_voters(
     Ok(planner.names_of(voters))
 }
 
-/// The voters of each shard of a new route.
+/// The voters of each shard of a new route, given the specification of each.
 pub(crate) fn choose_shard_voters(
     directory: &Directory,
-    spec: &NamespaceSpec,
-    shard_count: u32,
+    specs: &[NamespaceSpec],
     availability: &Availability,
 ) -> Result<Vec<BTreeSet<String>>, DirectoryError> {
     let mut planner = Planner::new(directory, availability, false);
-    let intent = planner.intent_of(spec);
-    let allowed = planner.allowed_nodes(&spec.regions);
     let mut route_loads = vec![0; planner.names.len()];
-    let place_shard = |_| {
+    let place_shard = |spec: &NamespaceSpec| {
+        let intent = planner.intent_of(spec);
+        let allowed = planner.allowed_nodes(&spec.regions);
         let voters = planner.choose(&Choice { route_loads: &route_loads, ..planner.choice(&intent, allowed, NodeSet::EMPTY) })?;
         for node in voters.iter() {
             planner.loads[node] += 1;
@@ -66,7 +65,7 @@ pub(crate) fn choose_shard_voters(
         planner.rank_nodes();
         Ok(planner.names_of(voters))
     };
-    (0..shard_count).map(place_shard).collect()
+    specs.iter().map(place_shard).collect()
 }
 
 /// The terms of one choice of voters.
