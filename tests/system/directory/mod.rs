@@ -14,6 +14,8 @@ mod disasters;
 mod failed_listing;
 mod function_calls;
 mod growth;
+mod growth_apply;
+mod growth_repair;
 mod health;
 mod histories;
 #[cfg(target_os = "linux")]
@@ -42,6 +44,7 @@ mod restore_entry_points;
 mod restore_policy;
 mod returning_nodes;
 mod root_reference;
+mod route_users;
 mod settings;
 mod shards;
 mod started_cluster;
