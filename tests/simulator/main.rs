@@ -25,6 +25,7 @@ mod conformance;
 mod counters;
 mod disasters;
 mod groups;
+mod growth;
 mod latency;
 mod load;
 mod local_reads;

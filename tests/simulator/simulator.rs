@@ -105,8 +105,9 @@ fn failure_in_every_mode_fits_on_a_screen() {
     strategy.recover = |_, _, _| Err(Corrupt::new("it cannot start"));
     let config = SweepConfig { threads: 1, shrink_budget: ShrinkBudget::Runs(2), ..SweepConfig::new(Options::new(strategy), 0, 2) };
 
-    let reports = CheckMode::ALL.map(|mode| mode.report(&config, |_| {}));
-    for report in reports.into_iter().chain([Report::of(&config, |_| {})]) {
+    // The runs of a growth have no protocol that could fail.
+    let reports = CheckMode::ALL.into_iter().filter(|mode| *mode != CheckMode::Growth).map(|mode| mode.report(&config, |_| {}));
+    for report in reports.chain([Report::of(&config, |_| {})]) {
         let (text, first) = (&report.text, &report.sweep.failures[0]);
         assert!(text.starts_with(&format!("raft failed: {}\n", first.to_violation().kind)), "{text}");
         assert!(text.contains(&format!("  replay: {}\n", first.replay)), "{text}");

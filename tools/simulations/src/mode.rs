@@ -3,7 +3,7 @@
 use crate::namespaces::disasters::two_regions;
 use crate::namespaces::{apply, disasters};
 use crate::suite::Suite;
-use crate::{collections, namespaces, overload, transactions, tree};
+use crate::{collections, growth, namespaces, overload, transactions, tree};
 use concur_replay::{Limits, Replay};
 use concur_simulator::{Observation, Options, Progress, RecordedRun, Report, Sweep, SweepConfig};
 
@@ -22,6 +22,8 @@ pub enum CheckMode {
     Transactions,
     /// See [`transactions::run_keyspace`].
     Keyspaces,
+    /// See [`growth`].
+    Growth,
     /// The timers, the events and the outbox of a typed machine.
     Collections,
     /// See [`apply`].
@@ -32,7 +34,7 @@ pub enum CheckMode {
 
 impl CheckMode {
     /// Every mode.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Overload,
         Self::Namespaces,
         Self::Disasters,
@@ -41,6 +43,7 @@ impl CheckMode {
         Self::Tree,
         Self::Transactions,
         Self::Keyspaces,
+        Self::Growth,
         Self::Collections,
     ];
 
@@ -115,6 +118,7 @@ impl CheckMode {
             Self::Disasters => Some(disasters::SUITE),
             Self::Transactions => Some(transactions::SUITE),
             Self::Keyspaces => Some(transactions::KEYSPACE_SUITE),
+            Self::Growth => Some(growth::SUITE),
             Self::Collections => Some(collections::SUITE),
             Self::Apply => Some(apply::SUITE),
             Self::TwoRegions => Some(two_regions::SUITE),

@@ -83,11 +83,16 @@ impl Script {
 
     /// Adds a few faults of disks, and about half of the continuous faults at these strengths. Then keeps only the enabled episodes.
     pub(crate) fn finish_faults(&mut self, continuous_faults: &[(Fault, u32)], options: &Options, rng: &mut Rng) {
-        let (lasts, nodes) = (self.schedule.healed, ReplicaSet::first(self.schedule.replicas));
         for _ in 0..rng.below(3) {
             let fault = DISK_FAULTS[rng.below(DISK_FAULTS.len() as u64) as usize];
-            self.add_episode(fault, rng.between(700, lasts.as_millis() as u64), rng.between(200, 2000), rng);
+            self.add_episode(fault, rng.between(700, self.schedule.healed.as_millis() as u64), rng.between(200, 2000), rng);
         }
+        self.add_continuous_faults(continuous_faults, options, rng);
+    }
+
+    /// Like [`finish_faults`](Self::finish_faults), for a run without disks.
+    pub(crate) fn add_continuous_faults(&mut self, continuous_faults: &[(Fault, u32)], options: &Options, rng: &mut Rng) {
+        let (lasts, nodes) = (self.schedule.healed, ReplicaSet::first(self.schedule.replicas));
         let (episodes, chosen_faults) = (&mut self.schedule.episodes, continuous_faults.iter().filter(|_| rng.chance(500_000)));
         episodes.extend(chosen_faults.map(|&(fault, strength)| Episode { fault, start: Duration::ZERO, lasts, nodes, strength }));
         episodes.retain(|episode| options.faults.contains(&episode.fault));

@@ -19,6 +19,8 @@ pub(crate) struct Suite {
     pub(crate) run: fn(&Script, bool) -> ScriptOutcome,
     /// A sweep of at least this many seeds, with all faults, must cover every fault and every situation but the rare ones.
     pub(crate) covering_seeds_min: u64,
+    /// Whether its machines have disks, whose faults a sweep must then cover too.
+    pub(crate) has_disks: bool,
     pub(crate) continuous_faults: &'static [(Fault, u32)],
     pub(crate) episode_faults: &'static [Fault],
     pub(crate) situations: &'static [&'static str],
@@ -51,9 +53,9 @@ impl Suite {
         let mut text = String::new();
         let has_all_faults = Fault::ALL.iter().all(|fault| config.options.faults.contains(fault));
         let least = u64::from(has_all_faults && sweep.coverage.seeds >= self.covering_seeds_min);
-        let faults = self.continuous_faults.iter().map(|(fault, _)| fault).chain(self.episode_faults).chain(&DISK_FAULTS);
-        let required =
-            faults.map(|fault| fault.name()).chain(DISK_SITUATIONS).chain(self.situations.iter().copied()).map(|name| (name, least));
+        let faults = self.continuous_faults.iter().map(|(fault, _)| fault).chain(self.episode_faults);
+        let of_disks = DISK_FAULTS.map(Fault::name).into_iter().chain(DISK_SITUATIONS).filter(|_| self.has_disks);
+        let required = faults.map(|fault| fault.name()).chain(of_disks).chain(self.situations.iter().copied()).map(|name| (name, least));
         let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
         write_totals(&mut text, config, &sweep);
         conclude_report(sweep, lacks_coverage, text)

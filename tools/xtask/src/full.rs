@@ -540,6 +540,10 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
         }
     }
 
+    // These runs have no protocol, so one strategy stands for all.
+    let arguments = format!("--growth --first {first} --seeds {}", options.count.max(3));
+    options.progress.run_item(&format!("check {arguments}"), || command(&program).args(arguments.split(' ')).run())?;
+
     // Every seed of the second billion has local reads.
     let first = 1_000_000_000 + first % 500_000_000;
     for (mode, divisor) in [("--groups 1", 40), ("--disasters", 100)] {

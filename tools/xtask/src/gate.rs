@@ -37,7 +37,7 @@ pub(crate) const STEPS: &[Check] = &[
     Check::new("ci/defects", Waits(1), |_| defects::check_snippets()).reads(&[RUST_CODE]),
     Check::new("ci/features", Waits(1), |_| shared_build::check()).reads(&[RUST_CODE]),
     // The sweep needs no Cargo, so `cargo test` can start before clippy locks the build directory.
-    Check::new("ci/sweep", Computes, |_| run_seed_sweep()).needs(&["build"]).reads(&[PROGRAM]),
+    Check::new("ci/sweep", Computes, |_| run_seed_sweep()).needs(&["build"]).reads(&[PROGRAM, Code(&["tools/simulations", "tests/simulator"])]),
     Check::new("ci/clippy", Computes, |_| run_clippy()).reads(&[RUST_CODE]),
     Check::new("ci/docs", Computes, |_| build_docs()).reads(&[RUST_CODE]),
     Check::new("ci/generated", Computes, |_| protogen_command("test").run()).reads(&[Code(&["crates/concur-proto", "tools/protogen", "sdk"])]),
@@ -107,9 +107,10 @@ fn run_demo() -> Result<()> {
 
 fn run_seed_sweep() -> Result<()> {
     let concur = debug_program();
-    builds::strategies()?
-        .iter()
-        .try_for_each(|strategy| command(&concur).args(["check", "--strategy", strategy, "--seeds", SWEEP_SEEDS]).run())
+    for strategy in builds::strategies()? {
+        command(&concur).args(["check", "--strategy", &strategy, "--seeds", SWEEP_SEEDS]).run()?;
+    }
+    builds::tests("concur-sim-tests", "integration", "--ignored growth::")?.run()
 }
 
 fn run_etcdctl_suite() -> Result<()> {

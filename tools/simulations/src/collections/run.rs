@@ -24,6 +24,7 @@ pub(crate) const SUITE: Suite = Suite {
     generate,
     run: run_script,
     covering_seeds_min: 1000,
+    has_disks: true,
     continuous_faults: &[(Loss, 4), (Duplicate, 2), (Stale, 16)],
     episode_faults: &[
         Reorder,

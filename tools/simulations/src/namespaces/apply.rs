@@ -55,6 +55,7 @@ pub(crate) const SUITE: Suite = Suite {
     generate,
     run: |script, is_recorded| run_world(script, is_recorded, 1_000_000, |world| world.run_systems(Turns::of(script))),
     covering_seeds_min: 500,
+    has_disks: true,
     continuous_faults: &CONTINUOUS_FAULTS,
     episode_faults: &EPISODE_FAULTS,
     situations: &[

@@ -234,7 +234,7 @@ impl Ledger {
             Command::Succession(id, SuccessionStep::Complete) => {
                 let order = &pending[&id];
                 self.coverage.insert(match (&order.source, order.predecessor) {
-                    (SeedSource::Copy { .. }, _) => "namespace recovered",
+                    (SeedSource::Copy { .. } | SeedSource::Parent { .. }, _) => "namespace recovered",
                     (SeedSource::Upload { .. }, Some(_)) => "namespace restored",
                     (SeedSource::Upload { .. }, None) => "namespace restored under a free name",
                 });

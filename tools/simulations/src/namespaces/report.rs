@@ -10,6 +10,7 @@ pub(crate) const SUITE: Suite = Suite {
     generate,
     run: run_script,
     covering_seeds_min: 200,
+    has_disks: true,
     continuous_faults: &CONTINUOUS_FAULTS,
     episode_faults: &EPISODE_FAULTS,
     situations: &[

@@ -34,6 +34,7 @@ pub(crate) const SUITE: Suite = Suite {
     generate,
     run: |script, is_recorded| run_script(script, false, is_recorded),
     covering_seeds_min: 1000,
+    has_disks: true,
     continuous_faults: &[(Fault::Loss, 2), (Fault::Duplicate, 2), (Fault::Stale, 16), (Fault::CrashLoop, 1)],
     episode_faults: &[
         Fault::Split,
