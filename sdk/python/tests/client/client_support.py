@@ -55,11 +55,11 @@ def run_function(target, function):
     return OnLoop(aio, first._loop).run([store._inner for store in target], call) if is_list else target.run(call)
 
 
-def lead(store, name, value, function):
+def lead(store, name, value, function, **options):
     """Runs a blocking function as the leader, with either client."""
     if not isinstance(store, OnLoop):
-        return store.lead(name, value, function)
-    return store.lead(name, value, lambda lock: asyncio.to_thread(function, OnLoop(lock, store._loop)))
+        return store.lead(name, value, function, **options)
+    return store.lead(name, value, lambda lock: asyncio.to_thread(function, OnLoop(lock, store._loop)), **options)
 
 
 class OnLoop:

@@ -67,7 +67,7 @@ class CacheView(CopyView):
 class Cache(CacheView):
     """A local copy of a prefix, for any number of threads or tasks. A `with` block closes it.
 
-    Reads raise `Stale` while it `is_stale`, unless it was opened with `degrade`. It reloads after a recovery or a restore.
+    Reads raise `Stale` while it `is_stale`, unless it was opened with `degrade`. It reloads after a recovery, a restore or a route's growth.
     If the prefix outgrows `bytes_max`, the namespace is removed or the user loses permission, every read raises that error.
     """
 
@@ -80,7 +80,7 @@ class Cache(CacheView):
             raise ValueError(f"bytes_max is {bytes_max}, but must be at least 1")
 
         updater = _Updater(lineage, prefix, staleness_max / _CONFIRMATIONS_PER_BOUND, bytes_max)
-        await start_job(lineage.context, updater.connect)
+        await start_job(lineage.context, lambda: lineage.follow_growth(updater.connect))
         cache = cls(updater.copy, staleness_max, prefix, degrade)
         updater.copy.start(cache, updater.update)
         try:
@@ -149,7 +149,7 @@ class _Updater:
                 await self._follow(watch)
         except ConcurError as error:
             awaits_user = self._needs_history and is_denial(error)
-            if not (is_outage(error) or isinstance(error, Compacted) or awaits_user):
+            if not (is_outage(error) or isinstance(error, Compacted) or awaits_user or await self._store.router.has_grown(error)):
                 raise
             self._needs_load |= isinstance(error, Compacted)
             self.copy.last_error = error

@@ -101,7 +101,7 @@ class Registration:
     async def _repair(self) -> int:
         """Writes the key, unless another registration has it. Returns the revision of its read."""
         if self._store._router.is_replaced:
-            self._store = await self._store._reopen()
+            self._store = await self._store._reopen(Span(self._key, b""))
         lease = self._leases[-1]
         if not lease.held or (self._last_error and self._last_error.cause == "lease_not_found"):
             lease = await self._grant_lease()
@@ -173,7 +173,7 @@ class _InstanceReader:
     async def read(self) -> None:
         copy, sent_at = self.copy, now()
         if self._store._router.is_replaced:
-            self._store = await self._store._reopen()
+            self._store = await self._store._reopen(self._span)
         result = await self._store.range(*self._span)
 
         copy.entries = {item.key.removeprefix(self._span.key): item.value for item in result}

@@ -10,17 +10,17 @@ from datetime import UTC, datetime, timedelta
 from .._error import ConcurError
 from .errors import NothingErased, OutcomeUnknown
 from .function_scope import record_writes
+from .growth import ShardResult
 from .messages import Delete, Duration, Span, to_seconds
 from .operation import wait_for_operation
-from .parallel import in_parallel
 from .participant import Participant
 from .raw_fields import caller_level
-from .router import Context, Effect, Request
+from .router import Effect, Request
 from .runtime import now
 from .status import Json, with_cause
 
 _WITHIN_MAX = timedelta(days=366)
-_PARALLEL_SHARDS_MAX = 16
+PARALLEL_ERASURES_MAX = 16
 _HISTORY_WARNING = (
     "without `within`, `erase` makes the store's paged reads and lagging watches fail. "
     "Pass a deadline such as `within=86_400`, or `within=0` if you mean that"
@@ -91,29 +91,32 @@ def new_receipt() -> str:
     return f"{secrets.randbits(63) | 1 << 63:x}"
 
 
-async def erase(context: Context, spans: Mapping[Participant, Span], options: Json) -> Erasure:
+async def erase(store: Participant, span: Span, options: Json) -> Erasure:
+    try:
+        reply = await send_erasure(store, span, options)
+    except ConcurError as error:
+        return conclude_erasure([], [error], options)
+    return conclude_erasure([ShardResult(store, span, reply)], [], options)
+
+
+async def send_erasure(store: Participant, span: Span, options: Json) -> Json:
     """All shards get the same id, so one receipt covers them."""
-    receipt = f"{int(options['erasure_id']):x}"
+    message = {**options, "namespace": store.name, "namespace_id": str(store.id), "key": span.key, "range_end": span.end}
     effect = Effect.NONE if options["dry_run"] else Effect.IDEMPOTENT
+    return (await store.router.call(Request("concur/admin/erase/within", message, effect))).message
 
-    async def erase_in(store: Participant) -> Json | ConcurError:
-        key, end = spans[store]
-        message = {**options, "namespace": store.name, "namespace_id": str(store.id), "key": key, "range_end": end}
-        try:
-            return (await store.router.call(Request("concur/admin/erase/within", message, effect))).message
-        except ConcurError as error:
-            return error
 
-    results = await in_parallel(context, erase_in, spans, _PARALLEL_SHARDS_MAX)
-    replies = {store: result for store, result in results.items() if not isinstance(result, ConcurError)}
-    if errors := [result for result in results.values() if isinstance(result, ConcurError)]:
-        may_be_applied = bool(replies) or any(isinstance(error, OutcomeUnknown) for error in errors)
-        raise _explain(errors[0], receipt, may_be_applied and effect is not Effect.NONE)
+def conclude_erasure(results: list[ShardResult[Json]], errors: list[ConcurError], options: Json) -> Erasure:
+    receipt = f"{int(options['erasure_id']):x}"
+    if errors:
+        may_be_applied = bool(results) or any(isinstance(error, OutcomeUnknown) for error in errors)
+        raise _explain(errors[0], receipt, may_be_applied and not options["dry_run"])
 
-    for store, reply in replies.items():
+    for store, span, reply in results:
         if int(reply.get("key_count", 0)) and not (options["dry_run"] or options["history_only"]):
-            record_writes(store, [Delete(spans[store].key, end=spans[store].end or None)])
+            record_writes(store, [Delete(span.key, end=span.end or None)])
 
+    replies = {store: reply for store, _, reply in results}
     if replies and all(reply.get("found_nothing") for reply in replies.values()):
         raise NothingErased(_NO_MATCH_MESSAGE, receipt)
     return Erasure(receipt, replies)

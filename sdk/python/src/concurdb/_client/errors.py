@@ -2,6 +2,9 @@
 
 from .._error import ConcurError
 
+# The cause with which a shard refuses requests once its route has grown.
+SPLIT_CAUSE = "shard_split"
+
 
 class OutcomeUnknown(ConcurError):
     """A write was sent but not confirmed. It may have been applied, and may still be applied later."""
@@ -73,9 +76,12 @@ class NamespaceReplaced(Rejected):
     """The namespace was removed, recovered or restored, so its revisions and read tokens are void.
 
     After a recovery or a restore, the store's later calls work. After a removal, they fail until a restore, with the cause `unknown_namespace`.
+    A keyspace's `shard` fails for good once its route has grown, at first with the cause `shard_split`. Call `shard` again.
     """
 
     cause = "history_mismatch"
+    # The namespace's name, if the client knows it.
+    namespace = ""
 
 
 class ReadOnly(Rejected):

@@ -3,13 +3,14 @@
 import contextlib
 import os
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 from .._error import ConcurError
 from .coordinator import Outcome
-from .errors import Conflict, Rejected
+from .errors import SPLIT_CAUSE, Conflict, NamespaceReplaced, Rejected
 from .function_scope import check_nested_function
+from .location import split_error
 from .lock import Lock
 from .messages import RangeResult, Span
 from .parallel import in_parallel
@@ -60,6 +61,7 @@ class FunctionRun:
         with self._operation():
             splits = await source._split(spans)
             tickets = await self._driver.begin({store for split in splits for store in split if store not in self.parts})
+            self._refuse_children(tickets)
 
         with self.recording():
             for store, ticket in tickets.items():
@@ -99,6 +101,23 @@ class FunctionRun:
         if self.unfinished_write_count:
             raise RuntimeError("the transaction function has not awaited a `put`, `delete` or `move`; nothing was written")
 
+        try:
+            return await self._commit()
+        except NamespaceReplaced as error:
+            # A lock does not move with its keys.
+            if error.cause == SPLIT_CAUSE and self._locks and self._locks[0]._store.name == error.namespace:
+                raise self._locks[0]._lost_error() from error
+            raise
+
+    def _refuse_children(self, added: Iterable[Participant]) -> None:
+        """Ends a run that uses both a parent and its child, because it would not see its own writes."""
+        for store in added:
+            ancestors = shards.routes.ancestry(store.name)[:-1] if (shards := store.router.shards) else []
+            for parent in list(self.parts):
+                if parent.name in ancestors:
+                    raise split_error(parent.name)
+
+    async def _commit(self) -> bool:
         lock_store = await self._add_guards()
         parts = [Part(store, txn, part.to_guard()) for store, part in self.parts.items() if (txn := part.to_txn()).compare or txn.success]
         has_writes = any(part.txn.success for part in parts)

@@ -1,15 +1,17 @@
 """`Keyspace` is the interface of keys that are spread over many namespaces."""
 
 import contextlib
+import functools
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any, Concatenate
 
 from .._error import ConcurError
 from .discovery import Discovery, Registration
-from .erasure import Erasure, detect_omitted_within, encode_options, erase
+from .erasure import PARALLEL_ERASURES_MAX, Erasure, conclude_erasure, detect_omitted_within, encode_options, send_erasure
 from .errors import OutcomeUnknown, Rejected
 from .events import ShardEvent
 from .function_run import Split
@@ -17,6 +19,7 @@ from .function_scope import record_writes
 from .history import History, read_at
 from .keyspace_watch import KeyspaceWatch
 from .lineage import outlast_outages, start_job
+from .location import split_error
 from .lock import Lock
 from .messages import (
     Compare,
@@ -37,7 +40,6 @@ from .messages import (
     step_span,
 )
 from .named_keys import NamedKeys
-from .parallel import in_parallel
 from .range_merge import KeyspaceRangeResult, Pages, check_page_keys, merge_results
 from .routes import parse_cursor
 from .shards import Shards
@@ -66,10 +68,21 @@ class KeyspaceTxnResult:
         return self.succeeded
 
 
+def _following_growth[**P, T](method: Callable[Concatenate[Keyspace, P], Awaitable[T]]) -> Callable[Concatenate[Keyspace, P], Coroutine[Any, Any, T]]:
+    """Repeats a method that a parent has refused."""
+
+    @functools.wraps(method)
+    async def call(self: Keyspace, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._shards.follow_growth(lambda: method(self, *args, **kwargs))
+
+    return call
+
+
 class Keyspace:
     """A keyspace, for any number of threads or tasks. Arguments are as in `Store`. A key or range without a route is `Rejected`, and is not sent.
 
     A lock, an election or a service is in the shard of its name, which needs a `{tag}` if its route has several shards.
+    Calls, watches and background jobs follow a route's growth. Locks and leases are lost in it.
     """
 
     def __init__(self, shards: Shards) -> None:
@@ -78,18 +91,22 @@ class Keyspace:
     async def shard(self, key: Data) -> Store:
         """Returns a key's shard, for leases, caches and transactions with a `failure`. Pass it only keys with the same route and `{tag}`.
 
+        Once its route has grown, the store raises `NamespaceReplaced`, and this returns another. Its caches continue by themselves.
         A lazy client waits for the cluster.
         """
         return await start_job(self._context, lambda: self._follow_shard(key))
 
+    @_following_growth
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. Its revisions are its shard's."""
         return await (await self._open_shard(key)).get(key, level=level)
 
+    @_following_growth
     async def put(self, key: Data, value: Data, *, lease: int = 0, ttl: Duration | None = None, previous: bool = False) -> PutResult:
         """Writes a key. A lease must be one of its shard."""
         return await (await self._open_shard(key)).put(key, value, lease=lease, ttl=ttl, previous=previous)
 
+    @_following_growth
     async def delete(
         self,
         key: Data | None = None,
@@ -110,6 +127,7 @@ class Keyspace:
             raise OutcomeUnknown("the keys are deleted, but the reply that lists them was lost or too large")
         return result
 
+    @_following_growth
     async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
         """Like `delete`, but returns only the number of keys, or None if they are deleted but a reply was lost."""
         result = await self._delete_span(select_removed_span(key, end, prefix), False, per_shard)
@@ -133,12 +151,15 @@ class Keyspace:
         `all_shards` includes every shard of the keys' routes. Their logs may have a key as the bound of a range.
         """
         span, options = select_removed_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
-        [spans] = await self._shards.split([span], confirmed=True)
-        if all_shards:
-            spans = self._shards.routes.split_over_all_shards(span)
-        stores = await self._shards.open(spans)
-        return await erase(self._context, {store._participant: spans[name] for name, store in stores.items()}, options)
 
+        async def split() -> dict[str, Span]:
+            [spans] = await self._shards.split([span], confirmed=True)
+            return self._shards.routes.split_over_all_shards(span) if all_shards else spans
+
+        results, errors = await self._shards.call_each(split, lambda store, keys: send_erasure(store._participant, keys, options), PARALLEL_ERASURES_MAX)
+        return conclude_erasure(results, errors, options)
+
+    @_following_growth
     async def range(
         self,
         key: Data | None = None,
@@ -179,6 +200,7 @@ class Keyspace:
                 break
         return KeyspaceRangeResult(items[: limit or None], pages.count, 0 < limit < pages.count and not count_only, 0, pages.cursor)
 
+    @_following_growth
     async def pages(
         self,
         key: Data | None = None,
@@ -198,6 +220,7 @@ class Keyspace:
         [spans] = await self._shards.split([step_span(query)])
         return await self._read_first_page(query, spans, level, check_page_keys(page_keys))
 
+    @_following_growth
     async def history(
         self,
         key: Data | None = None,
@@ -212,10 +235,12 @@ class Keyspace:
         [split] = await self._split([select_span(key, end, prefix)], confirmed=True)
         return await History._open(self._context, split, since, until, keys_only, ShardEvent)
 
+    @_following_growth
     async def get_at(self, time: datetime, key: Data) -> KeyValue | None:
         """Reads a key as it was at a time, like `Store.get_at`."""
         return await (await self._open_shard(key)).get_at(time, key)
 
+    @_following_growth
     async def range_at(
         self,
         time: datetime,
@@ -237,10 +262,12 @@ class Keyspace:
             )
         return await read_at(self._context, split, time, keys_only)
 
+    @_following_growth
     async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
         return await run_function([self], function)
 
+    @_following_growth
     async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Range | Put | Delete] = ()) -> KeyspaceTxnResult:
         """Runs the reads and then the writes at one instant, if all comparisons hold.
 
@@ -275,6 +302,7 @@ class Keyspace:
         reads = [merge_results(query, {stores[name]._participant: result.reads[name].pop(0) for name in spans}) for query, spans in queries]
         return KeyspaceTxnResult(True, reads, result.pending)
 
+    @_following_growth
     async def watch(
         self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, cursor: str | None = None, previous: bool = False
     ) -> KeyspaceWatch:
@@ -283,6 +311,7 @@ class Keyspace:
             raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
 
+    @_following_growth
     async def lock(
         self, name: Data, *, ttl: Duration = 15, lock_delay: Duration = 0, wait: Duration = math.inf, shared: bool = False, limit: int | None = None
     ) -> Lock:
@@ -290,10 +319,12 @@ class Keyspace:
         shard = await self._select_shard(NamedKeys.of_lock(name))
         return await shard.lock(name, ttl=ttl, lock_delay=lock_delay, wait=wait, shared=shared, limit=limit)
 
+    @_following_growth
     async def check(self, sequencer: Data) -> bool:
         """Returns whether the acquisition with this sequencer still holds its lock."""
         return await (await self._select_shard(NamedKeys.of_sequencer(sequencer))).check(sequencer)
 
+    @_following_growth
     async def campaign(self, name: Data, value: Data, *, ttl: Duration = 15, lock_delay: Duration = 0, wait: Duration = math.inf) -> Lock:
         """Waits to become an election's leader, like `Store.campaign`."""
         shard = await self._select_shard(NamedKeys.of_lock(name))
@@ -304,19 +335,23 @@ class Keyspace:
         shard = await outlast_outages(self._context, lambda: self._select_shard(NamedKeys.of_lock(name)))
         return await shard.lead(name, value, function, ttl=ttl, lock_delay=lock_delay)
 
+    @_following_growth
     async def leader(self, name: Data) -> Leader | None:
         """Returns an election's current leader."""
         return await (await self._select_shard(NamedKeys.of_lock(name))).leader(name)
 
+    @_following_growth
     async def observe(self, name: Data) -> Stream[Leader | None]:
         """Returns an election's current leader and its changes, like `Store.observe`."""
         return await (await self._select_shard(NamedKeys.of_lock(name))).observe(name)
 
+    @_following_growth
     async def register(self, service: str, instance: str, value: Data, *, ttl: Duration = 15) -> Registration:
         """Lists an instance of a service, like `Store.register`."""
         shard = await start_job(self._context, lambda: self._select_shard(NamedKeys.of_service(service)))
         return await shard.register(service, instance, value, ttl=ttl)
 
+    @_following_growth
     async def discover(self, service: str, *, stale_after: Duration = 30) -> Discovery:
         """Follows a service's instances, like `Store.discover`."""
         shard = await start_job(self._context, lambda: self._select_shard(NamedKeys.of_service(service)))
@@ -329,10 +364,15 @@ class Keyspace:
             raise Rejected(message, Code.INVALID_ARGUMENT)
         return await self._follow_shard(keys.spans[0].key)
 
+    @_following_growth
     async def _follow_shard(self, key: Data) -> Store:
         lineage = self._shards.lineage((await self._open_shard(key)).name)
         await lineage.follow()
-        return Store(lineage, self._shards.routes)
+
+        routes = self._shards.routes
+        if lineage.name in routes.former_shards:
+            raise split_error(lineage.name)
+        return Store(lineage, routes)
 
     async def _delete_span(self, span: Span, previous: bool, per_shard: bool) -> DeleteResult | None:
         if not per_shard:
@@ -340,22 +380,25 @@ class Keyspace:
             reads = (await self.txn(success=[Range(key, end, count_only=not previous), Delete(key, end=end)])).reads
             return DeleteResult(0, reads[0].count, reads[0].items) if reads else None
 
-        [spans] = await self._shards.split([span], confirmed=True)
-        stores = await self._shards.open(spans)
-        try:
-            results = await in_parallel(self._context, lambda name: stores[name].delete(spans[name].key, end=spans[name].end, previous=previous), spans)
-        except ConcurError as error:
-            raise OutcomeUnknown(f"some shards may have deleted their keys: {error}") from error
+        async def split() -> dict[str, Span]:
+            return (await self._shards.split([span], confirmed=True))[0]
 
-        for name, result in results.items():
+        results, errors = await self._shards.call_each(split, lambda store, keys: store.delete(keys.key, end=keys.end, previous=previous))
+        if errors:
+            raise OutcomeUnknown(f"some shards may have deleted their keys: {errors[0]}") from errors[0]
+
+        for store, keys, result in results:
             if result.count:
-                record_writes(stores[name]._participant, [Delete(spans[name].key, end=spans[name].end)])
-        deleted = sorted((item for result in results.values() for item in result.previous), key=lambda item: item.key)
-        return DeleteResult(0, sum(result.count for result in results.values()), deleted)
+                record_writes(store, [Delete(keys.key, end=keys.end)])
+        deleted = sorted((item for result in results for item in result.value.previous), key=lambda item: item.key)
+        return DeleteResult(0, sum(result.value.count for result in results), deleted)
 
     async def _check_written_routes(self, spans: Sequence[Span], splits: list[dict[str, Span]]) -> None:
         with contextlib.suppress(ConcurError):
-            if await self._shards.split(spans, confirmed=True) == splits:
+            current = await self._shards.split(spans, confirmed=True)
+            # Children take over the writes of their parents.
+            origins = self._shards.routes.origins
+            if list(map(origins, current)) == list(map(origins, splits)):
                 return
         raise OutcomeUnknown("the write was applied, but may have missed the keys of a route that was added meanwhile")
 

@@ -9,10 +9,11 @@ import json
 import logging
 import math
 import os
+from collections.abc import Awaitable, Callable
 from typing import Self
 
 from .._error import ConcurError
-from .errors import Closed, NamespaceReplaced, NotFound, Unavailable
+from .errors import SPLIT_CAUSE, Closed, NamespaceReplaced, NotFound, Unavailable
 from .messages import Duration, to_seconds
 from .read_tokens import read_history
 from .router import REQUIRE_LEADER, Effect, Node, Reply, Request, Router
@@ -33,7 +34,7 @@ _log = logging.getLogger("concurdb")
 class Lease:
     """A lease. The keys that are put with its `id` are deleted when it ends, and a `with` block revokes it.
 
-    It counts as lost after a recovery or a restore, and in a forked child.
+    It counts as lost after a recovery, a restore or a route's growth, and in a forked child.
     """
 
     def __init__(self, router: Router, lease_id: int, ttl: int, lock_delay: int, sent_at: float) -> None:
@@ -43,6 +44,8 @@ class Lease:
         # A lock's waiter relies on nothing yet, so it keeps its lease and its place through an outage.
         self._is_waiter = False
         self._history: int | None = None
+        # For a lock in a keyspace, it returns the router of the child that has inherited the lease.
+        self._find_child: Callable[[], Awaitable[Router]] | None = None
         # Exists from the first attempt of a background renewal, and is set once any request has renewed the lease.
         self._renewed: Signal | None = None
 
@@ -152,9 +155,19 @@ class Lease:
         if self._pid == os.getpid() and not self._is_revoked:
             self._ended.set()
             with contextlib.suppress(NamespaceReplaced):
-                await self._router.call(Request("concur/locks/session/close", {"lease": self.id}, Effect.IDEMPOTENT), deadline)
+                await self._close_session(deadline)
             self._is_revoked = True
             self._router.context.cleanups.get().pop(self._clean_up, None)
+
+    async def _close_session(self, deadline: float | None) -> None:
+        request = Request("concur/locks/session/close", {"lease": self.id}, Effect.IDEMPOTENT)
+        try:
+            await self._router.call(request, deadline)
+        except NamespaceReplaced as error:
+            if error.cause != SPLIT_CAUSE or not self._find_child:
+                raise
+            # Otherwise the next holder would wait for the time to live.
+            await (await self._find_child()).call(request, deadline)
 
     def _start_renewals(self) -> None:
         context = self._router.context

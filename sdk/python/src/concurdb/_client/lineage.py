@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Self
 
 from .._error import ConcurError
-from .errors import NamespaceReplaced, OutcomeUnknown, OwnWriteConflict, PermissionDenied, Rejected, Unauthenticated, Unavailable
+from .errors import SPLIT_CAUSE, NamespaceReplaced, OutcomeUnknown, OwnWriteConflict, PermissionDenied, Rejected, Unauthenticated, Unavailable
 from .lease import RETRY_DELAY_SECONDS
 from .location import REMOVED_CAUSE, ClusterRouter, MemberRouter
 from .participant import Participant
@@ -77,6 +77,10 @@ class Lineage:
             self._latest = Participant(router, TokenTracker(router))
         return self._latest
 
+    async def follow_growth[T](self, call: Callable[[], Awaitable[T]]) -> T:
+        """Makes a call that uses `latest`. The lineage of a keyspace's keys repeats it in a child."""
+        return await call()
+
     def located(self) -> Participant | None:
         """Returns the latest history, unless that takes a request."""
         store = self._latest
@@ -86,7 +90,7 @@ class Lineage:
 def is_outage(error: BaseException) -> bool:
     """Whether the error ends once the cluster is back, or is repaired."""
     if isinstance(error, NamespaceReplaced):
-        return error.cause != REMOVED_CAUSE
+        return error.cause not in (REMOVED_CAUSE, SPLIT_CAUSE)
     if isinstance(error, Rejected):
         # A keyspace refuses transactions between the restores of its shards.
         return error.cause == "unavailable"

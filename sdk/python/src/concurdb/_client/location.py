@@ -9,15 +9,19 @@ import json
 import logging
 import re
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from .._error import ConcurError
-from .errors import NamespaceReplaced, NotFound, Rejected, Unavailable
+from .errors import SPLIT_CAUSE, NamespaceReplaced, NotFound, Rejected, Unavailable
 from .http import Address, Connection
 from .probes import PROBE_SECONDS, Prober
 from .refresher import Refresher
 from .router import Context, Node, Reply, Request, Router
 from .runtime import now
 from .status import Code, Failure, Json
+
+if TYPE_CHECKING:
+    from .shards import Shards
 
 # A call refreshes a location of this age in the background, and waits for the refresh of a stale one.
 _REFRESH_SECONDS, _STALE_SECONDS = 10, 30
@@ -121,6 +125,8 @@ class MemberRouter(Router):
         self._refresher, self._refreshed_at = Refresher(self.context, self.relocate), now()
         # Renews a location that is merely old. A keyspace replaces it, to look up all its current shards at once.
         self.periodic_refresher = self._refresher
+        # Set for a keyspace's shard.
+        self.shards: Shards | None = None
         self._located_id: int | None = self.namespace_id
         self._location, self._has_successor = location, False
         # It includes the ids that this client has followed, which a restored cluster may not list.
@@ -262,9 +268,14 @@ class MemberRouter(Router):
             self._cluster.prober.open_spare(node.address)
 
     def replacement_error(self) -> NamespaceReplaced:
-        if self._has_successor:
-            return NamespaceReplaced(f"the namespace {self.namespace!r} was recovered or restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
-        return NamespaceReplaced(f"the namespace {self.namespace!r} was removed or replaced", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+        event = "recovered or restored; read the keys again" if self._has_successor else "removed or replaced"
+        error = NamespaceReplaced(f"the namespace {self.namespace!r} was {event}", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+        error.namespace = self.namespace
+        return error
+
+    async def has_grown(self, error: BaseException) -> bool:
+        """Whether an error of this router means that the shard's children have its keys."""
+        return self.shards is not None and await self.shards.is_growth(error)
 
     async def _recover(self, failure: Failure, is_repeated: bool, deadline: float) -> None:
         if is_repeated:
@@ -273,8 +284,11 @@ class MemberRouter(Router):
         if failure.is_misdirected or is_repeated:
             is_fresh = await done.wait(min(PROBE_SECONDS, deadline - now()))
             # A node without a directory may not know the namespace, so its absence counts only if a member confirms it.
-            if is_fresh and self._located_id != self.namespace_id and (self._located_id is not None or failure.is_misdirected):
-                raise self.replacement_error()
+            # The members of a parent may have been retired, but the routes confirm its absence.
+            if is_fresh and self._located_id != self.namespace_id:
+                error = self.replacement_error()
+                if self._located_id is not None or failure.is_misdirected or await self.has_grown(error):
+                    raise error
 
     async def relocate(self, found: Location | None = None) -> None:
         """Updates the members, or notices a successor. It makes a look-up, unless the caller has made one."""
@@ -317,7 +331,15 @@ def check_namespace(name: str) -> str:
     return name
 
 
-def removal_error(message: str) -> NamespaceReplaced:
+def removal_error(message: str, namespace: str = "") -> NamespaceReplaced:
     error = NamespaceReplaced(message, Code.NOT_FOUND, "NAMESPACE_REPLACED")
     error.cause = REMOVED_CAUSE
+    error.namespace = namespace
+    return error
+
+
+def split_error(shard: str) -> NamespaceReplaced:
+    error = NamespaceReplaced(f"the shard {shard!r} was split because its keyspace has grown; call `shard` again", Code.FAILED_PRECONDITION)
+    error.cause = SPLIT_CAUSE
+    error.namespace = shard
     return error

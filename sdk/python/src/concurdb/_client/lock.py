@@ -10,13 +10,13 @@ from collections.abc import Awaitable, Callable
 from typing import Literal, NamedTuple, Self
 
 from .._error import ConcurError
-from .errors import Disconnected, LockBusy, LockLost, NamespaceReplaced, Rejected, Unavailable
+from .errors import SPLIT_CAUSE, Disconnected, LockBusy, LockLost, NamespaceReplaced, Rejected, Unavailable
 from .http import Connection
 from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS, Lease
 from .lineage import DENIAL_DELAY_SECONDS, Lineage, is_denial, is_outage, outlast_outages
 from .messages import Compare, Data, Duration, Txn, encode_data, to_seconds
 from .participant import Participant
-from .router import Effect, Request
+from .router import Effect, Request, Router
 from .runtime import SpawnError, now
 from .status import Code, Json
 
@@ -163,6 +163,15 @@ async def acquire(lineage: Lineage, call: str, claim: Json, ttl: Duration, lock_
     if not isinstance(wait, int | float) or not wait >= 0:
         raise ValueError(f"wait is {wait}, but must be at least 0 seconds; omit it to wait without a limit")
     deadline = now() + wait
+    if lock := await lineage.follow_growth(lambda: _acquire_until(lineage, call, claim, ttl, lock_delay, deadline)):
+        return lock
+    raise LockBusy(f"the lock {claim['name']!r} was not granted within {wait} s")
+
+
+async def _acquire_until(lineage: Lineage, call: str, claim: Json, ttl: Duration, lock_delay: Duration, deadline: float) -> Lock | None:
+    async def find_child() -> Router:
+        return (await lineage.latest()).router
+
     # A lease of an ended history would be lost at once.
     first = await lineage.latest()
     while True:
@@ -171,6 +180,7 @@ async def acquire(lineage: Lineage, call: str, claim: Json, ttl: Duration, lock_
         if store.id != first.id or router.is_replaced:
             raise first.router.replacement_error()
         lease = await Lease._grant(router, ttl, lock_delay, is_waiter=True)
+        lease._find_child = find_child
         abandoned: list[Connection] = []
         try:
             if grant := await _wait_in_queue(lease, call, claim, deadline, abandoned):
@@ -192,7 +202,7 @@ async def acquire(lineage: Lineage, call: str, claim: Json, ttl: Duration, lock_
                 connection.close()
         await lease._abandon(now() + CLEANUP_SECONDS)
         if now() >= deadline:
-            raise LockBusy(f"the lock {claim['name']!r} was not granted within {wait} s")
+            return None
 
 
 async def lead[T](lineage: Lineage, campaign: Callable[[], Awaitable[Lock]], function: Callable[[Lock], Awaitable[T]]) -> T:
@@ -235,7 +245,7 @@ def _ends_only_the_term(error: ConcurError | Disconnected, lock: Lock) -> bool:
     if isinstance(error, LockLost):
         # The outage may first cost another lock that the function holds. An error without a sequencer is the program's own.
         return bool(error.sequencer)
-    return is_outage(error) or (error.cause == "lease_not_found" and not lock.held)
+    return is_outage(error) or error.cause == SPLIT_CAUSE or (error.cause == "lease_not_found" and not lock.held)
 
 
 async def _wait_in_queue(lease: Lease, call: str, claim: Json, deadline: float, abandoned: list[Connection]) -> Json | None:

@@ -134,7 +134,7 @@ class Router:
     def __init__(self, context: Context, nodes: list[Node], namespace: str = "") -> None:
         self.context, self.nodes, self.namespace = context, nodes, namespace
         self._headers = ""
-        # Set for good once a call has found that the namespace's history has ended.
+        # Set for good once a call has found that the namespace's history has ended, or that its children have its keys.
         self.is_replaced = False
         # Whether every member served strong reads by itself, as of the latest range.
         self.has_local_reads = False
@@ -207,7 +207,7 @@ class Router:
             raise with_cause(kind("; ".join(f"{node.address}: {failure}" for node, failure in failures.items())), failure)
         except ConcurError as error:
             if isinstance(error, NamespaceReplaced) and not (request.has_foreign_token and error.code == Code.DATA_LOSS):
-                self.is_replaced = True
+                self.record_replacement(error)
             if may_be_applied:
                 raise with_cause(OutcomeUnknown(f"the write may have been applied: {error}"), error) from None
             raise
@@ -279,6 +279,10 @@ class Router:
         node = self._choose_node(is_local)
         # A connection through a load balancer is confirmed for only one namespace.
         return None if node.needs_confirmation else node
+
+    def record_replacement(self, error: NamespaceReplaced) -> None:
+        self.is_replaced = True
+        error.namespace = self.namespace
 
     def record_reply(self, node: Node) -> None:
         node.overloaded_since, self._borrow_count = math.inf, 0

@@ -1,8 +1,9 @@
 """`RouteMap` assigns a keyspace's keys to its shards. `tests/sdk/routing.json` has the vectors that all clients share."""
 
+import itertools
 import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from .messages import UNBOUNDED, Span, prefix_end
@@ -11,9 +12,44 @@ _CURSOR_ENTRY = re.compile(r"([^=]+)=([1-9][0-9]{0,17})(?:\+0([0-9]{1,9})(?:@([0
 
 
 class RouteMap:
-    def __init__(self, routes: Mapping[bytes, Sequence[str]], version: tuple[int, int] = (0, 0)) -> None:
+    """`former` has the shards of each route before each of its growths, oldest first."""
+
+    def __init__(
+        self, routes: Mapping[bytes, Sequence[str]], version: tuple[int, int] = (0, 0), former: Mapping[bytes, Sequence[Sequence[str]]] | None = None
+    ) -> None:
         self._routes, self.version = routes, version
         self.shards = {shard for shards in routes.values() for shard in shards}
+
+        self._parents: dict[str, str] = {}
+        for prefix, generations in (former or {}).items():
+            for parents, children in itertools.pairwise([*generations, routes[prefix]]):
+                self._parents.update(zip(children, itertools.cycle(parents)))
+        self.former_shards = set(self._parents.values())
+        self.all_shards = self.shards | self.former_shards
+
+    def ancestry(self, shard: str) -> list[str]:
+        """Returns the shards that have had this one's keys, from the oldest to itself."""
+        names = [shard]
+        while parent := self._parents.get(names[0]):
+            names.insert(0, parent)
+        return names
+
+    def origins(self, shards: Iterable[str]) -> set[str]:
+        """Returns the shards' oldest ancestors, which a growth does not change."""
+        return {self.ancestry(shard)[0] for shard in shards}
+
+    def split_over_children(self, span: Span, parent: str) -> dict[str, Span]:
+        """Like `split`, for the children of a former shard. They may be former shards too."""
+        spans = self.split(span).items()
+        return {child: clipped for shard, clipped in spans for child in self.ancestry(shard) if self._parents.get(child) == parent}
+
+    def split_by_cursor(self, span: Span, named: Container[str]) -> dict[str, Span]:
+        """Like `split`, for the shards from which a watch resumes: each one's latest ancestor that the cursor names, or else its oldest."""
+        spans = {}
+        for shard, clipped in self.split(span).items():
+            ancestry = self.ancestry(shard)
+            spans[next((name for name in reversed(ancestry) if name in named), ancestry[0])] = clipped
+        return spans
 
     def split(self, span: Span) -> dict[str, Span]:
         """Returns the shards that may have keys of the span. Each gets only bounds within its own route."""

@@ -1,15 +1,16 @@
-"""`Shards` keeps a keyspace's routes, and opens each shard at its first use, and again after it was replaced."""
+"""`Shards` keeps a keyspace's routes, and opens each shard at its first use, and again after it was replaced. It also follows their growth."""
 
 import contextlib
 import math
 import threading
 from binascii import a2b_base64
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence, Set
 
 from .._error import ConcurError
-from .errors import NotFound, Rejected, Unavailable
+from .errors import SPLIT_CAUSE, NamespaceReplaced, NotFound, Rejected, Unavailable
+from .growth import ShardResult
 from .lineage import Lineage
-from .location import ClusterRouter, Location, MemberRouter, removal_error
+from .location import ClusterRouter, Location, MemberRouter, removal_error, split_error
 from .messages import UNBOUNDED, Span
 from .parallel import in_parallel
 from .refresher import Refresher
@@ -23,6 +24,7 @@ from .store import Store
 _START_CHECK_SECONDS = 0.25
 # How long the locations that came with the routes serve instead of a look-up.
 _LOCATION_SECONDS_MAX = 5
+_STRONG_LEVEL = "concur-level: strong\r\n"
 
 
 class Shards:
@@ -39,20 +41,93 @@ class Shards:
         await self._fetch()
         return self.routes
 
+    async def find_unknown(self, names: Set[str]) -> Set[str]:
+        """Returns the names that are neither present nor former shards. Only a quorum of the directory can tell."""
+        if names - self.routes.all_shards and not await self._fetch() and names - self.routes.all_shards:
+            await self._fetch(_STRONG_LEVEL)
+        return names - self.routes.all_shards
+
+    async def follow_growth[T](self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeats a call that a parent has refused. The call must use the present routes, and apply nothing if it raises `NamespaceReplaced`."""
+        while True:
+            routes = self.routes
+            try:
+                return await call()
+            except NamespaceReplaced as error:
+                # A shard that the routes had already left is a handle of the program's own.
+                if error.namespace in routes.former_shards or not await self.is_growth(error):
+                    raise
+                await self.await_children(error.namespace)
+
+    async def is_growth(self, error: BaseException) -> bool:
+        """Whether a shard has failed a request because its children have its keys. It may have been removed since."""
+        if not isinstance(error, NamespaceReplaced):
+            return False
+        with contextlib.suppress(ConcurError):
+            return error.cause == SPLIT_CAUSE or await self._has_children(error.namespace)
+        return False
+
+    async def await_children(self, parent: str) -> None:
+        """Waits for routes that list a growth, which a node's copy of the directory may lack."""
+        deadline = now() + self.context.timeout
+        while not await self._has_children(parent):
+            if parent not in self.routes.shards:
+                raise split_error(parent)
+            if now() >= deadline:
+                raise Unavailable(f"the shard {parent!r} was split, but no reachable node lists its children yet; see `concur status`")
+            await self.context.sleep(_START_CHECK_SECONDS)
+
+    async def _has_children(self, name: str) -> bool:
+        if name in self.routes.shards and not await self._fetch():
+            self._cluster.rotate()
+        return name in self.routes.former_shards
+
+    async def call_each[T](
+        self, split: Callable[[], Awaitable[dict[str, Span]]], call: Callable[[Store, Span], Awaitable[T]], width: float = math.inf
+    ) -> tuple[list[ShardResult[T]], list[ConcurError]]:
+        """Makes a call for each shard's keys, and returns the results and the errors. Only the keys of a parent that has refused it get another."""
+        results: list[ShardResult[T]] = []
+        errors: list[ConcurError] = []
+        called: set[str] = set()
+
+        async def call_shard(store: Store, span: Span) -> None:
+            try:
+                results.append(ShardResult(store._participant, span, await call(store, span)))
+            except ConcurError as error:
+                if await self.is_growth(error):
+                    raise
+                errors.append(error)
+            called.add(store.name)
+
+        async def call_remaining_shards() -> None:
+            spans = await split()
+            stores = await self.open([name for name in spans if called.isdisjoint(self.routes.ancestry(name))])
+            await in_parallel(self.context, lambda name: call_shard(stores[name], spans[name]), stores, width)
+
+        try:
+            await self.follow_growth(call_remaining_shards)
+        except ConcurError as error:
+            if not called:
+                raise
+            errors.append(error)
+        return results, errors
+
     async def _fetch(self, headers: str = "") -> bool:
         """Updates the routes, unless the node's are older. Returns whether a quorum of the directory has confirmed them."""
         request = Request("concur/keyspace/locate", {"keyspace": self.keyspace}, headers=headers, is_anonymous=True, referral_code=Code.NOT_FOUND)
         known = self.routes
         reply = await self._cluster.call(request)
         message = reply.message
-        routes = {a2b_base64(route.get("prefix", "")): [shard["namespace"] for shard in route["shards"]] for route in message.get("routes", ())}
+        listed = {a2b_base64(route.get("prefix", "")): route for route in message.get("routes", ())}
+        routes = {prefix: [shard["namespace"] for shard in route["shards"]] for prefix, route in listed.items()}
+        former = {prefix: [earlier["shards"] for earlier in route.get("earlier_routes", ())] for prefix, route in listed.items()}
         version, is_confirmed = (int(message.get("history", 0)), int(message.get("version", 0))), not message.get("is_stale")
 
         with self._mutex.get():
             # An offline restore lowers the version.
             if version >= self.routes.version or (is_confirmed and self.routes is known):
-                fetched = RouteMap(routes, version)
-                if self.routes.shards and self.routes.shards.isdisjoint(fetched.shards):
+                fetched = RouteMap(routes, version, former)
+                if self.routes.shards and self.routes.all_shards.isdisjoint(fetched.all_shards):
                     raise removal_error(f"the keyspace {self.keyspace!r} has none of its shards left: it was removed or created again; open it again")
                 self.routes = fetched
                 shards = {shard["namespace"]: shard for route in message.get("routes", ()) for shard in route["shards"]}
@@ -67,7 +142,7 @@ class Shards:
         if not all(map((routes := self.routes).covers, spans)):
             is_confirmed = await self._fetch()
             if confirmed and not is_confirmed and not all(map(self.routes.covers, spans)):
-                await self._fetch("concur-level: strong\r\n")
+                await self._fetch(_STRONG_LEVEL)
             routes = self.routes
             if not all(routes.split(span) or UNBOUNDED < span.end <= span.key for span in spans):
                 raise Rejected(f"no route of the keyspace {self.keyspace!r} has the key's prefix; see `concur keyspace show`", Code.INVALID_ARGUMENT)
@@ -99,10 +174,14 @@ class Shards:
         return pinned
 
     async def _locate(self, name: str, former: MemberRouter | None) -> MemberRouter:
+        if former and name in self.routes.shards and await self._has_children(name):
+            raise split_error(name)
+
         # The routes may be from before the former router was replaced.
         location = None if former else await self._resolve_location(name)
         router = MemberRouter(self._cluster, name, location) if location else await self._look_up(name)
         router.shared_login, router.periodic_refresher = self._login, self._refresher
+        router.shards = self
         return router
 
     def _location_age(self) -> float:
@@ -121,7 +200,8 @@ class Shards:
         return await self._cluster.resolve(name, message, "", reply)
 
     async def _relocate_all(self) -> None:
-        routers = [store.router for lineage in self._lineages.copy().values() if (store := lineage.located())]
+        lineages = [lineage for name, lineage in self._lineages.copy().items() if name not in self.routes.former_shards]
+        routers = [store.router for lineage in lineages if (store := lineage.located())]
         locations: dict[MemberRouter, Location | None] = {}
         with contextlib.suppress(ConcurError):
             if len(routers) > 1:
@@ -140,7 +220,7 @@ class Shards:
             with contextlib.suppress(NotFound):
                 return await MemberRouter.open(self._cluster, name)
             if name not in (await self.refresh()).shards:
-                raise removal_error(f"the route of the shard {name!r} was removed")
+                raise removal_error(f"the route of the shard {name!r} was removed", name)
             if now() >= deadline:
                 raise Unavailable(f"the shard {name!r} has not started; see `concur keyspace show`")
             await self.context.sleep(_START_CHECK_SECONDS)

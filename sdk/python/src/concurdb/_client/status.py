@@ -6,7 +6,7 @@ from typing import Any
 
 from .._error import ConcurError, Remedy
 from .error_texts import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
-from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
+from .errors import SPLIT_CAUSE, Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
 from .http import Response
 from .runtime import TransportError
 
@@ -64,7 +64,7 @@ class Failure(Exception):
         self.pushback_seconds = (pushback_ms or (_PUSHBACK_MS if cause == "overloaded" else 0)) / 1000
         # The administration API looks in the directory, so its absence of a namespace is an answer.
         self.is_misdirected = reason == "NOT_MEMBER" or (cause == "unknown_namespace" and not is_administration)
-        self.is_replaced = reason == "NAMESPACE_REPLACED" or cause == "history_mismatch"
+        self.is_replaced = reason == "NAMESPACE_REPLACED" or cause in ("history_mismatch", SPLIT_CAUSE)
         self.lacks_path = code == Code.NOT_FOUND and cause == "unknown_path"
         self.needs_login = code == Code.UNAUTHENTICATED or cause in ("invalid_token", "missing_user")
         self.is_transient = code in _TRANSIENT_CODES or is_lost_response(message) or self.is_misdirected or self.pushback_seconds > 0
@@ -108,7 +108,9 @@ class Failure(Exception):
 
     def to_error(self) -> Rejected:
         kind, message = Rejected, self.message
-        if self.is_replaced:
+        if self.cause == SPLIT_CAUSE:
+            kind = NamespaceReplaced
+        elif self.is_replaced:
             kind, message = NamespaceReplaced, message.removesuffix("; retry without a token") + "; read the keys again"
         elif self.needs_login or self.cause == "wrong_password":
             kind, message = Unauthenticated, f"{message}; check `user` and `password`"

@@ -15,6 +15,7 @@ from .events import Event
 from .expiring_put import put_with_ttl
 from .function_run import Split
 from .function_scope import record_txn, record_writes
+from .growth import KeyLineage
 from .history import History, read_at
 from .lease import Lease
 from .lineage import Lineage, start_job
@@ -199,7 +200,7 @@ class Store:
         """
         span, options = select_removed_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
         async with self._lineage.call() as store:
-            return await erase(self._context, {store: span}, options)
+            return await erase(store, span, options)
 
     async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, and returns its result. It may run several times, so it must have no other effects.
@@ -250,14 +251,15 @@ class Store:
         Raises:
             Rejected: This is a keyspace's shard, and other shards may have keys with the prefix.
         """
-        if self._routes and not self._routes.is_within_shard(select_span(None, None, prefix), self.name):
+        span = select_span(None, None, prefix)
+        if self._routes and not self._routes.is_within_shard(span, self.name):
             raise Rejected(
                 "other shards may have keys with this prefix, so the cache would miss them; "
                 "cache a prefix that includes this shard's route and `{tag}`",
                 Code.INVALID_ARGUMENT,
             )
 
-        return await Cache._open(self._lineage, to_bytes(prefix), staleness_max, degrade, bytes_max)
+        return await Cache._open(self._lineage_of([span]), to_bytes(prefix), staleness_max, degrade, bytes_max)
 
     async def register(self, service: str, instance: str, value: Data, *, ttl: Duration = 15) -> Registration:
         """Lists an instance of a service, until `ttl` seconds after this process has died.
@@ -329,13 +331,14 @@ class Store:
         exception resigns, and is raised. So is the removal of the namespace. Campaigns wait through outages.
         """
         keys, claim = NamedKeys.of_lock(name), {"name": encode_name(name), "value": encode_data(value)}
+        lineage = self._lineage_of(keys.spans)
 
         async def campaign() -> Lock:
             # The program does not see this call's errors, so they must not count as the report of a break.
             with self._checking(keys):
-                return await acquire(self._lineage, "campaign", claim, ttl, lock_delay, math.inf)
+                return await acquire(lineage, "campaign", claim, ttl, lock_delay, math.inf)
 
-        return await lead(self._lineage, campaign, function)
+        return await lead(lineage, campaign, function)
 
     async def leader(self, name: Data) -> Leader | None:
         """Returns an election's current leader."""
@@ -345,9 +348,9 @@ class Store:
 
     async def observe(self, name: Data) -> Stream[Leader | None]:
         """Returns an election's current leader and its changes. Short tenures may be skipped."""
-        with self._checking(NamedKeys.of_lock(name)):
+        with self._checking(keys := NamedKeys.of_lock(name)):
             async with self._lineage.call() as store:
-                return await LeaderObserver(store.router, encode_name(name))._connect()
+                return await LeaderObserver(store.router, encode_name(name), self._lineage_of(keys.spans))._connect()
 
     async def call(self, path: str, /, **fields: object) -> Json:
         """Makes another call of the JSON API at a member, such as `call("auth/role/add", name="app")`. It counts as a write. Pass keys as bytes."""
@@ -356,9 +359,9 @@ class Store:
             return (await store.router.call(Request(check_path(path), fields, Effect.WRITE))).message
 
     async def _acquire(self, name: Data, call: str, claim: Json, ttl: Duration, lock_delay: Duration, wait: Duration) -> Lock:
-        with self._checking(NamedKeys.of_lock(name)):
+        with self._checking(keys := NamedKeys.of_lock(name)):
             async with self._lineage.call():
-                return await acquire(self._lineage, call, {"name": encode_name(name), **claim}, ttl, lock_delay, wait)
+                return await acquire(self._lineage_of(keys.spans), call, {"name": encode_name(name), **claim}, ttl, lock_delay, wait)
 
     @contextlib.asynccontextmanager
     async def _starting_job(self) -> AsyncIterator[Store]:
@@ -376,6 +379,12 @@ class Store:
         with keys.explaining_denial():
             yield
 
+    def _lineage_of(self, spans: Sequence[Span]) -> Lineage:
+        """Returns the lineage for a job that uses only these keys, and so can follow them into a shard's child."""
+        store = self._lineage.current
+        shards = store.router.shards if store else None
+        return KeyLineage(shards, self.name, spans) if shards else self._lineage
+
     @classmethod
     def _pin(cls, store: Participant) -> Store:
         """Returns a store whose calls all belong to this history."""
@@ -391,8 +400,10 @@ class Store:
     def _router(self) -> MemberRouter:
         return self._participant.router
 
-    async def _reopen(self) -> Store:
-        """Opens the namespace that has this one's name now, even if it is no successor. A service needs none of its earlier data."""
+    async def _reopen(self, span: Span) -> Store:
+        """Opens the shard that has these keys now, or else the namespace of this name, even if it is no successor. A service needs no earlier data."""
+        if self._router.shards:
+            return Store((await self._lineage_of([span]).latest()).router)
         return Store(await MemberRouter.open(self._router._cluster, self.name))
 
     def _create_alias(self) -> Store:

@@ -9,12 +9,14 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Self
 
-from .errors import Closed, Disconnected, Unavailable
+from .errors import Closed, Disconnected, NamespaceReplaced, Unavailable
 from .events import REVISION_INFO_HEADER, Event, decode_event
 from .http import Connection
+from .lineage import Lineage
+from .location import MemberRouter
 from .messages import Duration, decode_revision, to_seconds
 from .read_tokens import TokenTracker
-from .router import PROGRESS_REQUEST, REQUIRE_LEADER, Reply, Request, Router
+from .router import PROGRESS_REQUEST, REQUIRE_LEADER, Reply, Request
 from .runtime import TransportError, TransportTimeout, now
 from .status import Failure, Json, parse_stream_line
 
@@ -106,7 +108,7 @@ class Stream[T](abc.ABC):
 
 
 class _MemberStream[T](Stream[T]):
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: MemberRouter) -> None:
         super().__init__()
         self._router, self._is_probed, self._silent_since = router, False, now()
         self._connection: Connection | None = None
@@ -130,9 +132,10 @@ class _MemberStream[T](Stream[T]):
             # Unlike a cancellation, a signal can interrupt the parsing of a message.
             self._disconnect()
             if isinstance(error, Failure) and not (error.is_transient or error.needs_login):
-                if error.is_replaced:
-                    self._router.is_replaced = True
-                raise error.to_error() from None
+                refusal = error.to_error()
+                if isinstance(refusal, NamespaceReplaced):
+                    self._router.record_replacement(refusal)
+                raise refusal from None
             if not isinstance(error, (Failure, TransportError, Unavailable)):
                 raise
             # A member that was not asked for a message may only be idle.
@@ -180,7 +183,7 @@ class _MemberStream[T](Stream[T]):
 
 
 class Watch(_MemberStream[Event]):
-    def __init__(self, router: Router, tokens: TokenTracker, selection: Json, revision: int, *, needs_authors: bool = True) -> None:
+    def __init__(self, router: MemberRouter, tokens: TokenTracker, selection: Json, revision: int, *, needs_authors: bool = True) -> None:
         super().__init__(router)
         self._tokens, self._selection, self._next_revision = tokens, selection, revision
         self._headers = REQUIRE_LEADER + (REVISION_INFO_HEADER if needs_authors else "")
@@ -219,12 +222,25 @@ class Watch(_MemberStream[Event]):
 
 
 class LeaderObserver(_MemberStream[Leader | None]):
-    def __init__(self, router: Router, name: str) -> None:
+    def __init__(self, router: MemberRouter, name: str, lineage: Lineage) -> None:
         super().__init__(router)
-        self._name = name
+        self._name, self._lineage = name, lineage
         self._latest: Json | None = None
+        self._needs_child = False
+
+    async def _advance(self, deadline: float) -> None:
+        try:
+            await super()._advance(deadline)
+        except NamespaceReplaced as error:
+            if not await self._router.has_grown(error):
+                raise
+            self._needs_child = True
+            await self._router.context.sleep(_REOPEN_DELAY_SECONDS)
 
     async def _open(self) -> Reply:
+        if self._needs_child:
+            self._router = (await self._lineage.latest()).router
+            self._needs_child = False
         return await self._router.call(Request("concur/locks/observe", {"name": self._name}, is_stream=True))
 
     def _decode(self, message: Json) -> list[Leader | None]:
