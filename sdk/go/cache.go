@@ -35,11 +35,12 @@ type CacheOptions struct {
 }
 
 // A Cache is a local copy of all keys with a prefix, at one revision, which only a restore can lower.
-// It waits through outages, loads the prefix again after a restore or a recovery, and is safe for concurrent use.
+// It waits through outages, loads the prefix again after a restore, a recovery or a route's growth, and is safe for concurrent use.
 //
 // It fails for good if the prefix outgrows BytesMax, the user loses read permission, or the
 // namespace is removed. Every method then returns that error.
 type Cache struct {
+	// store belongs to the updater while that runs.
 	store *clientv3.Client
 	// The cache has the keys that begin with root+prefix, and presents them without root.
 	root, prefix string
@@ -105,7 +106,7 @@ func openCache(ctx context.Context, c *Cache, options CacheOptions) (*Cache, err
 	var watch *cacheWatch
 	err := outlastOutage(c.lifetime, func() (err error) {
 		watch, err = c.loadAndWatch()
-		return err
+		return c.followGrowth(err)
 	})
 	if !detachCaller() {
 		err = ctx.Err()

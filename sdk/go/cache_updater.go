@@ -33,7 +33,7 @@ type cacheWatch struct {
 }
 
 func (c *Cache) keepCurrent(watch *cacheWatch) {
-	err := c.follow(watch)
+	err := c.followGrowth(c.follow(watch))
 	for attempt := 0; c.mayReload(err); attempt++ {
 		if errors.Is(err, errRestored) || c.history.err() != nil {
 			// The restored store may reuse revisions, so WaitFor must wait for the next load.
@@ -48,8 +48,13 @@ func (c *Cache) keepCurrent(watch *cacheWatch) {
 		if watch, err = c.loadAndWatch(); err == nil {
 			attempt, err = 0, c.follow(watch)
 		}
+		err = c.followGrowth(err)
 	}
 	c.fail(err)
+}
+
+func (c *Cache) followGrowth(err error) error {
+	return moveToChild(c.lifetime, &c.store, err, prefixSpan(c.root+c.prefix))
 }
 
 // mayReload is also true if a restore between two requests has moved the store's revision, in either direction.

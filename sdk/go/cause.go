@@ -26,6 +26,7 @@ const (
 	causeOverloaded       Cause = "overloaded"
 	causePermissionDenied Cause = "permission_denied"
 	causeReadOnlyShard    Cause = "read_only_shard"
+	causeShardSplit       Cause = "shard_split"
 	causeUnavailable      Cause = "unavailable"
 	causeUnknownNamespace Cause = "unknown_namespace"
 	causeUnknownUser      Cause = "unknown_user"

@@ -64,28 +64,28 @@ type Period struct{ Since, Until time.Time }
 // History returns the changes of a store from [Cluster.Namespace], in key order and then oldest first. An error ends the sequence.
 // The options may select a range, and WithKeysOnly.
 func History(ctx context.Context, store *clientv3.Client, period Period, key string, options ...clientv3.OpOption) iter.Seq2[Change, error] {
-	return readChanges(ctx, period, clientv3.OpGet(key, options...), storeSource(store))
+	return readChanges(ctx, period, clientv3.OpGet(key, options...), historySource{store: store})
 }
 
 // GetAt reads keys of a store as they were at a time, with the options of [History].
 // Its error matches rpctypes.ErrCompacted if the history starts later, or if an erasure has removed the version of a key that still exists.
 func GetAt(ctx context.Context, store *clientv3.Client, at time.Time, key string, options ...clientv3.OpOption) ([]*mvccpb.KeyValue, error) {
-	return readAt(ctx, at, clientv3.OpGet(key, options...), storeSource(store))
+	return readAt(ctx, at, clientv3.OpGet(key, options...), historySource{store: store})
 }
 
 // History is like the function [History]. Each key's changes are in order, but the keys of different shards alternate.
 func (k *Keyspace) History(ctx context.Context, period Period, key string, options ...clientv3.OpOption) iter.Seq2[Change, error] {
-	return readChanges(ctx, period, clientv3.OpGet(key, options...), k.historySource(true))
+	return readChanges(ctx, period, clientv3.OpGet(key, options...), historySource{keyspace: k, mayCrossShards: true})
 }
 
 // GetAt is like the function [GetAt], for keys of one shard.
 func (k *Keyspace) GetAt(ctx context.Context, at time.Time, key string, options ...clientv3.OpOption) ([]*mvccpb.KeyValue, error) {
-	return readAt(ctx, at, clientv3.OpGet(key, options...), k.historySource(false))
+	return readAt(ctx, at, clientv3.OpGet(key, options...), historySource{keyspace: k})
 }
 
 // GetAtPerShard is like [Keyspace.GetAt], for any range. Each shard resolves the time by itself, so it may show half of a transaction.
 func (k *Keyspace) GetAtPerShard(ctx context.Context, at time.Time, key string, options ...clientv3.OpOption) ([]*mvccpb.KeyValue, error) {
-	return readAt(ctx, at, clientv3.OpGet(key, options...), k.historySource(true))
+	return readAt(ctx, at, clientv3.OpGet(key, options...), historySource{keyspace: k, mayCrossShards: true})
 }
 
 // A historyReader is one store's share of a read of the history.
@@ -98,40 +98,41 @@ type historyReader struct {
 	lastVersion *mvccpb.KeyValue
 }
 
-// A historySource opens the stores that have the keys.
-type historySource func(ctx context.Context, keys span) ([]*historyReader, error)
-
-func storeSource(store *clientv3.Client) historySource {
-	return func(_ context.Context, keys span) ([]*historyReader, error) {
-		if routerOf(store) == nil {
-			return nil, rejectf(codes.InvalidArgument, "concur: the store must come from Cluster.Namespace")
-		}
-		return []*historyReader{{store: store, keys: keys}}, nil
-	}
+// A historySource is a store or a keyspace.
+type historySource struct {
+	store          *clientv3.Client
+	keyspace       *Keyspace
+	mayCrossShards bool
 }
 
-func (k *Keyspace) historySource(mayCrossShards bool) historySource {
-	return func(ctx context.Context, keys span) ([]*historyReader, error) {
-		splits, err := k.splitConfirmed(ctx, keys)
-		if err != nil {
-			return nil, err
+// open opens the stores that have the keys.
+func (s historySource) open(ctx context.Context, keys span) ([]*historyReader, error) {
+	if s.keyspace == nil {
+		if routerOf(s.store) == nil {
+			return nil, rejectf(codes.InvalidArgument, "concur: the store must come from Cluster.Namespace")
 		}
-		names := slices.Sorted(maps.Keys(splits[0]))
-		if len(names) > 1 && !mayCrossShards {
-			const message = "concur: the keys are in %d shards, which share no instant in the past; use GetAtPerShard, which may show half of a transaction"
-			return nil, rejectf(codes.InvalidArgument, message, len(names))
-		}
-
-		stores, err := k.openAll(ctx, names)
-		if err != nil {
-			return nil, err
-		}
-		readers := make([]*historyReader, len(names))
-		for index, name := range names {
-			readers[index] = &historyReader{store: stores[index], keys: splits[0][name]}
-		}
-		return readers, nil
+		return []*historyReader{{store: s.store, keys: keys}}, nil
 	}
+
+	splits, err := s.keyspace.splitConfirmed(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
+	names := slices.Sorted(maps.Keys(splits[0]))
+	if len(names) > 1 && !s.mayCrossShards {
+		const message = "concur: the keys are in %d shards, which share no instant in the past; use GetAtPerShard, which may show half of a transaction"
+		return nil, rejectf(codes.InvalidArgument, message, len(names))
+	}
+
+	stores, err := s.keyspace.openAll(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	readers := make([]*historyReader, len(names))
+	for index, name := range names {
+		readers[index] = &historyReader{store: stores[index], keys: splits[0][name]}
+	}
+	return readers, nil
 }
 
 func readChanges(ctx context.Context, period Period, op clientv3.Op, source historySource) iter.Seq2[Change, error] {
@@ -175,19 +176,27 @@ func readAt(ctx context.Context, at time.Time, op clientv3.Op, source historySou
 // readHistory yields a reader whenever it has its next page.
 func readHistory(ctx context.Context, period Period, op clientv3.Op, isChangedOnly bool, source historySource) iter.Seq2[*historyReader, error] {
 	return func(yield func(*historyReader, error) bool) {
-		readers, err := openHistory(ctx, period, op, isChangedOnly, source)
-		ctx := new(shardHistories).attach(ctx)
-		for err == nil && len(readers) > 0 {
-			err = forEachInRound(ctx, len(readers), len(readers), func(ctx context.Context, index int) error { return readers[index].read(ctx) })
+		histories := new(shardHistories)
+		readPages := func(readers []*historyReader) error {
+			read := func(ctx context.Context, index int) error { return readers[index].read(ctx) }
+			return forEachInRound(histories.attach(ctx), len(readers), len(readers), read)
+		}
+
+		readers, err := source.keyspace.followGrowth(ctx, func() ([]*historyReader, error) {
+			readers, err := openHistory(ctx, period, op, isChangedOnly, source)
 			if err != nil {
-				break
+				return nil, err
 			}
+			return readers, readPages(readers)
+		})
+		for err == nil && len(readers) > 0 {
 			for _, reader := range readers {
 				if !yield(reader, nil) {
 					return
 				}
 			}
 			readers = slices.DeleteFunc(readers, func(r *historyReader) bool { return len(r.page.Cursor) == 0 })
+			err = readPages(readers)
 		}
 		if err != nil {
 			yield(nil, err)
@@ -209,7 +218,7 @@ func openHistory(ctx context.Context, period Period, op clientv3.Op, isChangedOn
 		return nil, rejectf(codes.InvalidArgument, "concur: the time %v is in the future; check its date and its zone", period.Since)
 	}
 
-	readers, err := source(ctx, spanOf(op))
+	readers, err := source.open(ctx, spanOf(op))
 	for _, reader := range readers {
 		reader.request = &historypb.HistoryRequest{
 			Key:         []byte(reader.keys.key),

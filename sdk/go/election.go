@@ -57,7 +57,7 @@ type Election struct {
 }
 
 // Lead campaigns, and calls the function for each term in which this candidate leads. It waits
-// through outages, restores and recoveries. A store that is ordered per key has no elections.
+// through outages, restores and recoveries, and follows a shard into its child. A store that is ordered per key has no elections.
 //
 // The function's context ends with the cause [ErrLockLost] once another candidate may lead, or the
 // store has been restored. When the function then returns nil, or the error of its context or its
@@ -75,9 +75,16 @@ func Lead(ctx context.Context, store *clientv3.Client, election Election, functi
 		return err
 	}
 
-	c := &candidate{Election: election, store: store, locks: lockpb.NewLocksClient(store.ActiveConnection())}
+	c := newCandidate(election, store)
 	for {
 		mustRepeat, err := c.serveTerm(ctx, function)
+		if child, failure := findChild(ctx, c.store, err, lockSpans(election.Name)...); failure != nil {
+			return failure
+		} else if child != nil {
+			c = newCandidate(election, child)
+			continue
+		}
+
 		if !mustRepeat && !isDenialAfterRestore(c.history, err) {
 			return err
 		}
@@ -98,9 +105,13 @@ type candidate struct {
 	history *history
 }
 
+func newCandidate(election Election, store *clientv3.Client) *candidate {
+	return &candidate{Election: election, store: store, locks: lockpb.NewLocksClient(store.ActiveConnection())}
+}
+
 // serveTerm campaigns with a new lease, and calls the function if it wins.
 func (c *candidate) serveTerm(ctx context.Context, function func(context.Context, Lock) error) (mustRepeat bool, _ error) {
-	lease, err := grantLease(ctx, c.store, cmp.Or(c.TTL, 10*time.Second))
+	lease, err := grantLease(ctx, c.store, cmp.Or(c.TTL, 10*time.Second), lockSpans(c.Name)...)
 	if err != nil {
 		return isTransient(c.store, err), err
 	}
@@ -141,7 +152,8 @@ func (c *candidate) serveTerm(ctx context.Context, function func(context.Context
 			endTerm(ErrLockLost)
 		}
 	}
-	if ctx.Err() == nil && isOutageOfClient(err) && !c.isOwnDeadline(term, lock, err, earlierFailureCount) {
+	endsOnlyTerm := isOutageOfClient(err) || CauseOf(err) == causeShardSplit
+	if ctx.Err() == nil && endsOnlyTerm && !c.isOwnDeadline(term, lock, err, earlierFailureCount) {
 		return true, err
 	}
 	isCancellation := errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled

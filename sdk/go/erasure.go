@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -87,7 +85,12 @@ func Erase(ctx context.Context, store *clientv3.Client, erasure Erasure) (Receip
 	} else if routerOf(store) == nil {
 		return Receipt{}, rejectf(codes.InvalidArgument, "concur: the store must come from Cluster.Namespace")
 	}
-	return erasure.send(ctx, []*clientv3.Client{store}, []span{keys})
+
+	response, err := erasure.sendToStore(ctx, routerOf(store), keys)
+	if err != nil {
+		return Receipt{ID: erasure.ID}, err
+	}
+	return erasure.conclude([]erasureResult{{store, keys, response}})
 }
 
 // Erase is like the function [Erase], with one receipt for all shards that may have the keys.
@@ -97,21 +100,18 @@ func (k *Keyspace) Erase(ctx context.Context, erasure Erasure) (Receipt, error) 
 	if err != nil {
 		return Receipt{}, err
 	}
-	splits, err := k.splitConfirmed(ctx, keys)
-	if err != nil {
-		return Receipt{ID: erasure.ID}, err
-	}
-	names := slices.Sorted(maps.Keys(splits[0]))
-	shards, err := k.openAll(ctx, names)
-	if err != nil {
-		return Receipt{ID: erasure.ID}, err
-	}
+	results, calledCount, err := k.callEach(ctx, keys, loginsMax, func(shard *clientv3.Client, keys span) (*adminpb.EraseWithinResponse, error) {
+		return erasure.sendToStore(ctx, routerOf(shard), keys)
+	})
 
-	var spans []span
-	for _, name := range names {
-		spans = append(spans, splits[0][name])
+	if err != nil && (calledCount > 1 || len(results) > 0) && !erasure.DryRun {
+		const message = "concur: some shards may have deleted their keys; repeat the erasure with its ID, %v: %v"
+		err = withContextError(ctx, withOutageOf(err, status.Errorf(status.Code(err), message, erasure.ID, err)))
 	}
-	return erasure.send(ctx, shards, spans)
+	if err != nil {
+		return Receipt{ID: erasure.ID}, err
+	}
+	return erasure.conclude(results)
 }
 
 // prepare checks the erasure, gives it an ID, and returns its keys.
@@ -133,43 +133,34 @@ func (e *Erasure) prepare() (span, error) {
 	return span{key: e.Key}, nil
 }
 
-// send erases each span in the store with the same index.
-func (e *Erasure) send(ctx context.Context, stores []*clientv3.Client, spans []span) (Receipt, error) {
-	responses := make([]*adminpb.EraseWithinResponse, len(stores))
-	err := forEach(ctx, len(stores), loginsMax, func(ctx context.Context, index int) (err error) {
-		responses[index], err = e.sendToStore(ctx, routerOf(stores[index]), spans[index])
-		return err
-	})
-	if err != nil && len(stores) > 1 && !e.DryRun {
-		const message = "concur: some shards may have deleted their keys; repeat the erasure with its ID, %v: %v"
-		return Receipt{ID: e.ID}, withContextError(ctx, withOutageOf(err, status.Errorf(status.Code(err), message, e.ID, err)))
-	} else if err != nil {
-		return Receipt{ID: e.ID}, err
-	}
+// An erasureResult is one store's response.
+type erasureResult = shardResult[*adminpb.EraseWithinResponse]
 
+func (e *Erasure) conclude(results []erasureResult) (Receipt, error) {
 	receipt := Receipt{ID: e.ID}
-	for _, response := range responses {
+	hasMatch := false
+	for _, result := range results {
+		response := result.value
 		receipt.KeyCount += response.KeyCount
 		if deadline := time.UnixMilli(int64(response.DeadlineMs)); !e.DryRun && deadline.After(receipt.Deadline) {
 			receipt.Deadline = deadline
 		}
 		receipt.operations = append(receipt.operations, response.Operation)
+		hasMatch = hasMatch || !response.FoundNothing
 	}
-	if !e.DryRun {
-		receipt.cluster = routerOf(stores[0]).cluster
+
+	if len(results) > 0 && !e.DryRun {
+		receipt.cluster = routerOf(results[0].store).cluster
+		e.warnOfFailedReaders(results[0].store.GetLogger())
 	}
-	if len(stores) > 0 {
-		e.warnOfFailedReaders(stores[0].GetLogger())
-	}
-	hasMatch := func(response *adminpb.EraseWithinResponse) bool { return !response.FoundNothing }
-	if !slices.ContainsFunc(responses, hasMatch) {
+	if !hasMatch {
 		return receipt, ErrNothingErased
 	}
 	return receipt, nil
 }
 
 func (e *Erasure) warnOfFailedReaders(logger *zap.Logger) {
-	if e.Within == 0 && !e.DryRun {
+	if e.Within == 0 {
 		logger.Warn("concur: without Within, an erasure makes the store's paged reads and lagging watches fail. " +
 			"With a deadline such as 24*time.Hour, they continue")
 	}
@@ -178,7 +169,10 @@ func (e *Erasure) warnOfFailedReaders(logger *zap.Logger) {
 func (e *Erasure) sendToStore(ctx context.Context, router *namespaceRouter, keys span) (response *adminpb.EraseWithinResponse, _ error) {
 	err := router.inGroup(ctx, adminpb.Admin_EraseWithin_FullMethodName, func(g *group) (err error) {
 		response, err = e.sendToGroup(ctx, router, g.id, keys)
-		if reasonOf(err) == adminpb.Rejection_NAMESPACE_REPLACED {
+		if rejectionOf(err) != nil && CauseOf(err) == causeShardSplit {
+			return splitError(router.name)
+		}
+		if reason := reasonOf(err); reason == adminpb.Rejection_NAMESPACE_REPLACED || router.isShard && reason == adminpb.Rejection_NOT_FOUND {
 			return cmp.Or(router.awaitLookup(ctx, g), err)
 		}
 		return err

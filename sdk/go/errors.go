@@ -20,7 +20,7 @@ import (
 // Its revisions, leases and read tokens are void, so read its keys again.
 //
 // After a restore or a recovery, the client returns this error once, and then works. After a removal, it fails until the namespace
-// is restored.
+// is restored. The client of a [Keyspace.Shard] fails for good once its route has grown, at first with the [Cause] "shard_split".
 var ErrNamespaceReplaced = errors.New("concur: the namespace was removed or replaced")
 
 // errClientClosed is no rejection, because clientv3 repeats the call that Close has cancelled.
@@ -37,6 +37,8 @@ type RejectionError struct {
 	pushback time.Duration
 	// isFromFunction is true if the source is what the function of a Run has returned.
 	isFromFunction bool
+	// namespace is set if that has refused the request because it was removed or split.
+	namespace string
 }
 
 func (e *RejectionError) Error() string { return e.status.Message() }
@@ -138,8 +140,9 @@ func withStatus(err error) error {
 
 func replacedError(name string) error {
 	return &RejectionError{
-		Reason: adminpb.Rejection_NAMESPACE_REPLACED,
-		status: status.Newf(codes.NotFound, "concur: namespace %q was removed or replaced; open it again", name),
+		Reason:    adminpb.Rejection_NAMESPACE_REPLACED,
+		status:    status.Newf(codes.NotFound, "concur: namespace %q was removed or replaced; open it again", name),
+		namespace: name,
 	}
 }
 

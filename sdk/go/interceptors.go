@@ -152,6 +152,9 @@ func (r *namespaceRouter) handleFailure(ctx context.Context, g *group, err error
 	switch code := failure.Code(); {
 	case errors.Is(err, errRestored):
 		return err
+	case CauseOf(err) == causeShardSplit:
+		r.hasSeenSplit.Store(true)
+		return splitError(r.name)
 	case r.isShard && r.isReplaced.Load() && isWrongNode(err):
 		return replacedError(r.name)
 	case isWrongNode(err):

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,7 @@ var ErrNoRoute = rejectf(codes.InvalidArgument, "concur: no route of the keyspac
 // A Keyspace spreads keys over namespaces, its shards. It is safe for concurrent use, and stays open until the Cluster is closed.
 //
 // It opens a shard at its first use, and works again after [ErrNamespaceReplaced]. The shards share one login, and one connection per node.
+// Calls, watches and recipes follow a route's growth. Locks and leases are lost in it.
 type Keyspace struct {
 	cluster *Cluster
 	name    string
@@ -58,12 +60,35 @@ func (c *Cluster) Keyspace(ctx context.Context, name string) (*Keyspace, error) 
 
 // Shard returns the client of a key's shard, for leases, mutexes and transactions with an Else.
 // Pass it only keys with the same route and {tag}. The Keyspace shares it, so do not close it.
+// Once its route has grown, the client fails with [ErrNamespaceReplaced], and this returns another. Its caches continue by themselves.
 // After [ConnectLazy], it waits through an outage of any length.
 func (k *Keyspace) Shard(ctx context.Context, key string) (*clientv3.Client, error) {
 	if k.cluster.isLazy {
 		return k.awaitShardOf(ctx, key)
 	}
-	return k.openShardOf(ctx, key)
+	return k.openPresentShardOf(ctx, key)
+}
+
+// openPresentShardOf opens a shard for later calls, so it must not return a parent that is known to refuse them.
+func (k *Keyspace) openPresentShardOf(ctx context.Context, key string) (*clientv3.Client, error) {
+	return k.inShardOf(ctx, key, func(shard *clientv3.Client) (*clientv3.Client, error) {
+		router := routerOf(shard)
+		if router.hasSeenSplit.Swap(false) && k.hasChildren(ctx, router.name) || k.routes.Load().formerShards[router.name] {
+			return nil, splitError(router.name)
+		}
+		return shard, nil
+	})
+}
+
+// inShardOf makes a call in the shard of a key.
+func (k *Keyspace) inShardOf[T any](ctx context.Context, key string, call func(*clientv3.Client) (T, error)) (T, error) {
+	return k.followGrowth(ctx, func() (result T, _ error) {
+		shard, err := k.openShardOf(ctx, key)
+		if err != nil {
+			return result, err
+		}
+		return call(shard)
+	})
 }
 
 func (k *Keyspace) openShardOf(ctx context.Context, key string) (*clientv3.Client, error) {
@@ -76,11 +101,9 @@ func (k *Keyspace) openShardOf(ctx context.Context, key string) (*clientv3.Clien
 
 // Put writes a key. The revision, and any lease, are its shard's.
 func (k *Keyspace) Put(ctx context.Context, key, value string, options ...clientv3.OpOption) (*clientv3.PutResponse, error) {
-	shard, err := k.openShardOf(ctx, key)
-	if err != nil {
-		return nil, err
-	}
-	return shard.Put(ctx, key, value, options...)
+	return k.inShardOf(ctx, key, func(shard *clientv3.Client) (*clientv3.PutResponse, error) {
+		return shard.Put(ctx, key, value, options...)
+	})
 }
 
 // Delete deletes a key, or counts and deletes a range in one [Keyspace.Txn]. Deleted is -1 if only the count was lost.
@@ -90,11 +113,9 @@ func (k *Keyspace) Delete(ctx context.Context, key string, options ...clientv3.O
 	}
 	op := clientv3.OpDelete(key, options...)
 	if len(op.RangeBytes()) == 0 {
-		shard, err := k.openShardOf(ctx, key)
-		if err != nil {
-			return nil, err
-		}
-		return shard.Delete(ctx, key, options...)
+		return k.inShardOf(ctx, key, func(shard *clientv3.Client) (*clientv3.DeleteResponse, error) {
+			return shard.Delete(ctx, key, options...)
+		})
 	}
 	result, err := k.Txn(ctx, nil, spanOf(op).restrict(clientv3.OpGet("", clientv3.WithCountOnly())), op)
 	if err != nil {
@@ -113,31 +134,21 @@ func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...cl
 		return 0, errEmptyBound
 	}
 	op := clientv3.OpDelete(key, options...)
-	splits, err := k.splitConfirmed(ctx, spanOf(op))
-	if err != nil {
-		return 0, err
-	}
-	names := slices.Collect(maps.Keys(splits[0]))
-	clients, err := k.openAll(ctx, names)
-	if err != nil {
-		return 0, err
-	}
-	var count atomic.Int64
-	deleted := make([][]span, len(names))
-	err = forEach(ctx, len(names), len(names), func(ctx context.Context, index int) error {
-		response, err := clients[index].Do(ctx, splits[0][names[index]].restrict(op))
-		if err != nil {
-			return withOutageOf(err, fmt.Errorf("concur: some shards may have deleted their keys: %v", err))
-		}
-		if count.Add(response.Del().Deleted); response.Del().Deleted > 0 {
-			deleted[index] = []span{splits[0][names[index]]}
-		}
-		return nil
+	results, calledCount, err := k.callEach(ctx, spanOf(op), math.MaxInt, func(shard *clientv3.Client, keys span) (clientv3.OpResponse, error) {
+		return shard.Do(ctx, keys.restrict(op))
 	})
-	for index, client := range clients {
-		noteOwnWrites(routerOf(client), deleted[index])
+
+	var count int64
+	for _, result := range results {
+		if deleted := result.value.Del().Deleted; deleted > 0 {
+			count += deleted
+			noteOwnWrites(routerOf(result.store), []span{result.keys})
+		}
 	}
-	return count.Load(), err
+	if err != nil && calledCount > 0 {
+		err = withOutageOf(err, fmt.Errorf("concur: some shards may have deleted their keys: %v", err))
+	}
+	return count, err
 }
 
 // split returns the shards of each span. It must meet a route, unless it is an empty range.
@@ -150,10 +161,13 @@ func (k *Keyspace) splitConfirmed(ctx context.Context, spans ...span) ([]map[str
 	return k.splitByRoutes(ctx, spans, true)
 }
 
-// isCurrentSplit reports whether the spans still have these shards. A route that was added during a read may have half of a transaction.
+// isCurrentSplit reports whether the spans still have these shards, or their children. A route that was added during a read may have half of a transaction.
 func (k *Keyspace) isCurrentSplit(ctx context.Context, splits []map[string]span, spans ...span) (bool, error) {
 	current, err := k.splitConfirmed(ctx, spans...)
-	return slices.EqualFunc(current, splits, maps.Equal), err
+	routes := k.routes.Load()
+	return slices.EqualFunc(current, splits, func(a, b map[string]span) bool {
+		return maps.Equal(a, b) || maps.Equal(routes.origins(a), routes.origins(b))
+	}), err
 }
 
 func (k *Keyspace) splitByRoutes(ctx context.Context, spans []span, needsQuorum bool) (splits []map[string]span, err error) {
@@ -188,7 +202,7 @@ func (k *Keyspace) refresh(ctx context.Context) (routeMap, error) {
 func (k *Keyspace) fetchRoutes(ctx context.Context, needsQuorum bool) (routes routeMap, isStale bool, err error) {
 	for retry := (retryState{cluster: k.cluster, isIdempotent: true}); ; {
 		known := k.routes.Load()
-		fetched, err := k.cluster.locateKeyspace(ctx, k.name, needsQuorum)
+		fetched, err := k.cluster.locateKeyspace(ctx, k.name, needsQuorum, k.cluster.knownEndpoints())
 		if err == nil {
 			routes, err = k.keepLater(known, fetched)
 			return routes, fetched.isStale, err
@@ -207,7 +221,7 @@ func (k *Keyspace) keepLater(known, fetched *versionedRoutes) (routeMap, error) 
 		if current != nil && slices.Compare(fetched.version, current.version) < 0 && (fetched.isStale || current != known) {
 			return current.routeMap, nil
 		}
-		if current != nil && len(current.routeMap) > 0 && !current.sharesRoute(fetched.routeMap) {
+		if current != nil && len(current.routeMap) > 0 && !current.sharesRoute(fetched) {
 			return nil, replacedError(k.name)
 		}
 		if k.routes.CompareAndSwap(current, fetched) {
@@ -232,6 +246,10 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 		return nil, unsentError(ctx, ctx.Err())
 	}
 	if former := slot.client.Load(); !isCurrent(former) {
+		// A removed parent's client stays open, because the recipes that began there would end with it.
+		if former != nil && routerOf(former).isReplaced.Load() && k.hasChildren(ctx, name) {
+			return nil, replacedError(name)
+		}
 		if slot.client.Store(nil); former != nil {
 			former.Close()
 		}
@@ -244,6 +262,7 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 		if err != nil {
 			return nil, unsentError(ctx, err)
 		}
+		routerOf(client).keyspace.Store(k)
 		routerOf(client).shardRoutes.Store(k.routes.Load())
 		slot.client.Store(client)
 	}

@@ -36,6 +36,10 @@ type RangeResult struct {
 //
 // Shards share no revision, so options with revisions are rejected, as is any order but the keys'.
 func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
+	return k.followGrowth(ctx, func() (*RangeResult, error) { return k.getOnce(ctx, key, options) })
+}
+
+func (k *Keyspace) getOnce(ctx context.Context, key string, options []clientv3.OpOption) (*RangeResult, error) {
 	op := clientv3.OpGet(key, options...)
 	pages, err := k.readFirstPage(ctx, op, pageSize{grows: op.Limit() > 0})
 	if err != nil {
@@ -78,7 +82,8 @@ func (k *Keyspace) Pages(ctx context.Context, pageKeys int64, key string, option
 	if pageKeys < 0 {
 		return nil, rejectf(codes.InvalidArgument, "concur: pageKeys is %d, but must be at least 0", pageKeys)
 	}
-	return k.readFirstPage(ctx, clientv3.OpGet(key, options...), pageSize{keys: pageKeys, grows: pageKeys == 0})
+	size := pageSize{keys: pageKeys, grows: pageKeys == 0}
+	return k.followGrowth(ctx, func() (*Pages, error) { return k.readFirstPage(ctx, clientv3.OpGet(key, options...), size) })
 }
 
 // A pageSize says how many keys a request asks of a shard. The zero value asks for all.

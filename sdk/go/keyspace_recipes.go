@@ -36,7 +36,7 @@ func (k *Keyspace) NewService(name string) Service {
 // awaitShardOf opens the shard of a key, and waits through an outage of any length.
 func (k *Keyspace) awaitShardOf(ctx context.Context, key string) (shard *clientv3.Client, _ error) {
 	err := outlastOutage(ctx, func() (err error) {
-		shard, err = k.openShardOf(ctx, key)
+		shard, err = k.openPresentShardOf(ctx, key)
 		return err
 	})
 	return shard, err
@@ -72,10 +72,12 @@ func nameOfClaim(txn *pb.TxnRequest) (name string, isClaim bool) {
 	return strings.CutSuffix(string(put.Key), "/"+strconv.FormatInt(put.Lease, 16))
 }
 
-// checkLockName checks the key NAME, and the queue under NAME/.
 func (r *namespaceRouter) checkLockName(name string) error {
-	return r.checkName(name, span{key: name}, prefixSpan(name+"/"))
+	return r.checkName(name, lockSpans(name)...)
 }
+
+// lockSpans returns the key NAME, and the queue under NAME/.
+func lockSpans(name string) []span { return []span{{key: name}, prefixSpan(name + "/")} }
 
 // checkName refuses a name whose keys may be outside this shard. The router may be nil, or that of an ordinary store.
 func (r *namespaceRouter) checkName(name string, keys ...span) error {

@@ -28,6 +28,10 @@ type KeyspaceTxnResult struct {
 // A condition names one key, or a range within one tag. The operations are reads as in [Keyspace.Get], and then writes without WithPrevKV.
 // That also applies within one shard, so that a program does not depend on its keys' hashes.
 func (k *Keyspace) Txn(ctx context.Context, conditions []clientv3.Cmp, ops ...clientv3.Op) (*KeyspaceTxnResult, error) {
+	return k.followGrowth(ctx, func() (*KeyspaceTxnResult, error) { return k.txnOnce(ctx, conditions, ops) })
+}
+
+func (k *Keyspace) txnOnce(ctx context.Context, conditions []clientv3.Cmp, ops []clientv3.Op) (*KeyspaceTxnResult, error) {
 	queries, spans, err := checkTxn(conditions, ops)
 	if err != nil {
 		return nil, err
@@ -131,7 +135,7 @@ func runParts(ctx context.Context, parts []Part) (*TransactionResult, error) {
 		if err != nil && !hasWrites && IsOutcomeUnknown(err) && retry.awaitRetry(ctx, withStatus(err)) {
 			continue
 		}
-		if err != nil && !hasWrites && !isUnavailable(withStatus(err)) {
+		if err != nil && !hasWrites && !isUnavailable(withStatus(err)) && replacedNamespace(err) == "" {
 			// The reads may be too large for one response.
 			if snapshot, err := Transact(ctx, parts...); err == nil {
 				return snapshot, nil

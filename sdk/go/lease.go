@@ -30,6 +30,8 @@ type renewedLease struct {
 	store *clientv3.Client
 	id    clientv3.LeaseID
 	ttl   time.Duration
+	// keys are those that the lease is for.
+	keys []span
 	// history ends when the store is restored or recovered, or the client is closed.
 	history context.Context
 	// renewing also ends once the lease is known to be gone.
@@ -40,7 +42,7 @@ type renewedLease struct {
 }
 
 // grantLease rounds the TTL up to whole seconds. The context limits only the grant.
-func grantLease(ctx context.Context, store *clientv3.Client, ttl time.Duration) (*renewedLease, error) {
+func grantLease(ctx context.Context, store *clientv3.Client, ttl time.Duration, keys ...span) (*renewedLease, error) {
 	ttlSeconds, err := wholeSeconds(ttl)
 	if err != nil {
 		return nil, err
@@ -51,7 +53,7 @@ func grantLease(ctx context.Context, store *clientv3.Client, ttl time.Duration) 
 		return nil, err
 	}
 
-	l := &renewedLease{store: store, id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second, history: store.Ctx()}
+	l := &renewedLease{store: store, id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second, keys: keys, history: store.Ctx()}
 	if router := routerOf(store); router != nil {
 		l.history = cmp.Or(router.lessor.historyOf(l.id), router.currentHistory()).ctx
 	}
@@ -93,7 +95,7 @@ func (l *renewedLease) renew(renewals chan<- time.Time) {
 
 	sentAt := time.Now()
 	_, err := l.store.KeepAliveOnce(ctx, l.id)
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) || CauseOf(err) == causeShardSplit {
 		l.stopRenewing()
 	} else if err == nil {
 		select {
@@ -108,10 +110,15 @@ func (l *renewedLease) revoke() error {
 	l.stopRenewing()
 	ctx, cancel := context.WithTimeout(inBackground(l.store.Ctx()), min(l.ttl, revokeTimeMax))
 	defer cancel()
-	if _, err := l.store.Revoke(ctx, l.id); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return err
+	_, err := l.store.Revoke(ctx, l.id)
+	// A child has inherited the lease with its keys, so the next holder would wait for the TTL.
+	if child, _ := findChild(ctx, l.store, err, l.keys...); child != nil {
+		_, err = child.Revoke(ctx, l.id)
 	}
-	return nil
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		return nil
+	}
+	return err
 }
 
 // age includes the time for which the machine was suspended, which only the wall clock counts.

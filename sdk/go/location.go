@@ -131,15 +131,15 @@ func historyOf(header metadata.MD) *uint64 {
 	return &history
 }
 
-// locateKeyspace asks the known nodes in turn, without credentials, until one knows the keyspace.
-func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum bool) (*versionedRoutes, error) {
+// locateKeyspace asks the endpoints in turn, without credentials, until one knows the keyspace.
+func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum bool, endpoints []string) (*versionedRoutes, error) {
 	headers := metadata.MD{}
 	if needsQuorum {
 		headers.Set("concur-level", string(Strong))
 	}
 
 	var failure, refusal error
-	for _, endpoint := range c.healthyFirst(c.knownEndpoints()) {
+	for _, endpoint := range c.healthyFirst(endpoints) {
 		connection, err := c.link(endpoint, 0)
 		if err != nil {
 			return nil, err
@@ -165,17 +165,25 @@ func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum b
 
 func newVersionedRoutes(response *adminpb.LocateKeyspaceResponse, requestedAt time.Time) *versionedRoutes {
 	routes := &versionedRoutes{
-		routeMap:    routeMap{},
-		version:     []uint64{response.History, response.Version},
-		isStale:     response.IsStale,
-		shards:      map[string]*adminpb.LocateResponse{},
-		requestedAt: requestedAt,
+		routeMap:     routeMap{},
+		version:      []uint64{response.History, response.Version},
+		isStale:      response.IsStale,
+		shards:       map[string]*adminpb.LocateResponse{},
+		requestedAt:  requestedAt,
+		parents:      map[string]string{},
+		formerShards: map[string]bool{},
 	}
 	for _, route := range response.Routes {
 		for _, shard := range route.Shards {
 			routes.routeMap[string(route.Prefix)] = append(routes.routeMap[string(route.Prefix)], shard.Namespace)
 			routes.shards[shard.Namespace] = shard
 		}
+
+		var generations [][]string
+		for _, earlier := range route.EarlierRoutes {
+			generations = append(generations, earlier.Shards)
+		}
+		routes.addFormerShards(string(route.Prefix), generations)
 	}
 	return routes
 }

@@ -58,6 +58,8 @@ type namespaceRouter struct {
 	loginError atomic.Pointer[error]
 	// isReplaced is set once a call has failed because the namespace is gone, and has no successor.
 	isReplaced atomic.Bool
+	// hasSeenSplit is set when a call fails because the shard's children have its keys.
+	hasSeenSplit atomic.Bool
 	// hasLocalReads is whether the namespace had local reads at the latest range.
 	hasLocalReads atomic.Bool
 	// unreported is a group whose end the program has not heard of.
@@ -70,7 +72,8 @@ type namespaceRouter struct {
 	// ticket is nil until a transaction begins, and after a failed call.
 	ticket atomic.Pointer[ticket]
 	claims writeClaims
-	// shardRoutes is set if a Keyspace has opened the namespace.
+	// keyspace is set if that has opened the namespace, and shardRoutes has its routes at that time.
+	keyspace    atomic.Pointer[Keyspace]
 	shardRoutes atomic.Pointer[versionedRoutes]
 
 	// wake asks follow for a lookup.
@@ -157,12 +160,17 @@ func (r *namespaceRouter) open(ctx context.Context, found *location) (*clientv3.
 func (r *namespaceRouter) follow(current *location) {
 	client, config := r.client.Load(), &r.cluster.config
 	hasWarned := false
+	var err error
 	for {
+		var due <-chan time.Time
+		if !r.isRemovedParent(err) {
+			due = time.After(config.AutoSyncInterval)
+		}
 		isRequested := false
 		select {
 		case <-client.Ctx().Done():
 			return
-		case <-time.After(config.AutoSyncInterval):
+		case <-due:
 		case <-r.wake:
 			isRequested = true
 		}
@@ -182,7 +190,8 @@ func (r *namespaceRouter) follow(current *location) {
 		if r.currentHistory() == nil {
 			known = nil
 		}
-		found, err := r.cluster.locate(client.Ctx(), current.name, known, endpoints)
+		var found *location
+		found, err = r.cluster.locate(client.Ctx(), current.name, known, endpoints)
 		if err == nil {
 			if !slices.Equal(found.voters, client.Endpoints()) {
 				client.SetEndpoints(found.voters...)

@@ -28,12 +28,80 @@ type versionedRoutes struct {
 	// shards has each shard's location at requestedAt.
 	shards      map[string]*adminpb.LocateResponse
 	requestedAt time.Time
+	// parents has the shard from which a growth has given each child its keys, and formerShards has all those parents.
+	parents      map[string]string
+	formerShards map[string]bool
 }
 
-// sharesRoute reports whether both maps have a route with the same shards.
-func (m routeMap) sharesRoute(other routeMap) bool {
-	for prefix, shards := range m {
-		if slices.Equal(shards, other[prefix]) {
+// addFormerShards records the shards that a route had before each of its growths, oldest first.
+func (r *versionedRoutes) addFormerShards(prefix string, generations [][]string) {
+	children := r.routeMap[prefix]
+	for _, parents := range slices.Backward(generations) {
+		for index := 0; index < len(children) && len(parents) > 0; index++ {
+			parent := parents[index%len(parents)]
+			r.parents[children[index]] = parent
+			r.formerShards[parent] = true
+		}
+		children = parents
+	}
+}
+
+// ancestry returns the shards that have had this one's keys, from itself to the oldest.
+func (r *versionedRoutes) ancestry(shard string) (names []string) {
+	for ; shard != ""; shard = r.parents[shard] {
+		names = append(names, shard)
+	}
+	return names
+}
+
+// origin returns a shard's oldest ancestor, which a growth does not change.
+func (r *versionedRoutes) origin(shard string) string {
+	names := r.ancestry(shard)
+	return names[len(names)-1]
+}
+
+// origins replaces the shards of a split with their oldest ancestors.
+func (r *versionedRoutes) origins(spans map[string]span) map[string]span {
+	replaced := map[string]span{}
+	for shard, keys := range spans {
+		replaced[r.origin(shard)] = keys
+	}
+	return replaced
+}
+
+// splitOverChildren is like split, for the children of a former shard. They may be former shards too.
+func (r *versionedRoutes) splitOverChildren(whole span, parent string) map[string]span {
+	spans := map[string]span{}
+	for shard, keys := range r.split(whole) {
+		names := r.ancestry(shard)
+		if index := slices.Index(names, parent); index > 0 {
+			spans[names[index-1]] = keys
+		}
+	}
+	return spans
+}
+
+// splitByCursor is like split, for the shards from which a watch resumes: each one's latest ancestor in the cursor, or else its oldest.
+func (r *versionedRoutes) splitByCursor(whole span, cursor watchCursor) map[string]span {
+	spans := map[string]span{}
+	for shard, keys := range r.split(whole) {
+		for cursor[shard].revision == 0 && r.parents[shard] != "" {
+			shard = r.parents[shard]
+		}
+		spans[shard] = keys
+	}
+	return spans
+}
+
+// knowsShard reports whether a route has or had the shard.
+func (r *versionedRoutes) knowsShard(name string) bool {
+	return r.formerShards[name] || r.hasShard(name)
+}
+
+// sharesRoute reports whether both have the same route, with any number of shards.
+func (r *versionedRoutes) sharesRoute(other *versionedRoutes) bool {
+	for _, shards := range r.routeMap {
+		if slices.ContainsFunc(r.ancestry(shards[0]), other.knowsShard) {
 			return true
 		}
 	}

@@ -34,7 +34,8 @@ func Run(ctx context.Context, store *clientv3.Client, function func(tx *Tx) erro
 
 // Run is like the function [Run], for keys in any shards. A function that writes may only read ranges within one route.
 func (k *Keyspace) Run(ctx context.Context, function func(tx *Tx) error) error {
-	return runFunction(ctx, Tx{keyspace: k}, function)
+	_, err := k.followGrowth(ctx, func() (struct{}, error) { return struct{}{}, runFunction(ctx, Tx{keyspace: k}, function) })
+	return err
 }
 
 // PutWithTTL writes a key that expires, like a [Run] with only that [Tx.PutWithTTL].
@@ -49,11 +50,10 @@ func PutWithTTL(ctx context.Context, store *clientv3.Client, key, value string, 
 
 // PutWithTTL is like the function [PutWithTTL], in the key's shard.
 func (k *Keyspace) PutWithTTL(ctx context.Context, key, value string, ttl time.Duration) error {
-	shard, err := k.openShardOf(ctx, key)
-	if err != nil {
-		return err
-	}
-	return PutWithTTL(ctx, shard, key, value, ttl)
+	_, err := k.inShardOf(ctx, key, func(shard *clientv3.Client) (struct{}, error) {
+		return struct{}{}, PutWithTTL(ctx, shard, key, value, ttl)
+	})
+	return err
 }
 
 // A functionRunner has the state that outlasts one run of a function.
@@ -88,7 +88,7 @@ func (r *functionRunner) run(ctx context.Context, target Tx, function func(*Tx) 
 	for selfConflictCount := 0; ctx.Err() == nil; {
 		target.run = &trackedRun{ctx: ctx, outer: r.outer, reserved: r.reserved, parts: map[string]*trackedPart{}}
 		mustRepeat, err := r.runOnce(target, function)
-		if (mustRepeat || target.run.hasConflicted) && target.run.hasLostLock() {
+		if (mustRepeat || target.run.hasConflicted) && target.run.hasLostLock() || target.run.isLockSplit(err) {
 			return ErrLockLost
 		} else if !mustRepeat {
 			return err

@@ -55,15 +55,16 @@ func (s Service) openStore(ctx context.Context) (store *clientv3.Client, err err
 // Register lists an instance until the registration is closed, or for the TTL after its client
 // has been closed or has died. The context limits only this call, which waits through outages.
 //
-// The instance stays listed through an outage, and returns after a restore, or whenever its lease or its key is lost.
+// The instance stays listed through an outage, and returns after a restore or a route's growth, or whenever its lease or its key is lost.
 // It replaces an instance with the same ID, which, if it is alive, returns once this one has left.
 func (s Service) Register(ctx context.Context, id, value string, ttl time.Duration) (*Registration, error) {
 	store, err := s.openStore(ctx)
 	if err != nil {
 		return nil, err
 	}
-	r := &Registration{store: store, key: s.prefix + id, value: value}
-	if err := outlastOutage(ctx, func() error { return r.list(inBackground(ctx), ttl) }); err != nil {
+	r := &Registration{store: store, clientLifetime: store.Ctx(), key: s.prefix + id, value: value}
+	list := func() error { return moveToChild(ctx, &r.store, r.list(inBackground(ctx), ttl), span{key: r.key}) }
+	if err := outlastOutage(ctx, list); err != nil {
 		return nil, r.withDeniedKey(err)
 	}
 
@@ -80,9 +81,10 @@ func (s Service) Register(ctx context.Context, id, value string, ttl time.Durati
 
 // A Registration keeps one instance of a [Service] listed. It is safe for concurrent use.
 type Registration struct {
-	store      *clientv3.Client
-	key, value string
-	// lease belongs to keepListed while that runs.
+	clientLifetime context.Context
+	key, value     string
+	// store and lease belong to keepListed while that runs.
+	store     *clientv3.Client
 	lease     *renewedLease
 	lastError atomic.Pointer[error]
 	close     func() error
@@ -91,7 +93,7 @@ type Registration struct {
 // Err returns why the last attempt to keep the instance listed has failed, or nil if it succeeded.
 // The attempts continue until the registration or its client is closed.
 func (r *Registration) Err() error {
-	if err := r.store.Ctx().Err(); err != nil {
+	if err := r.clientLifetime.Err(); err != nil {
 		return err
 	} else if last := r.lastError.Load(); last != nil {
 		return *last
@@ -105,7 +107,7 @@ func (r *Registration) Close() error { return r.close() }
 
 // list writes the key under a new lease, and replaces any other value.
 func (r *Registration) list(ctx context.Context, ttl time.Duration) error {
-	lease, err := grantLease(ctx, r.store, ttl)
+	lease, err := grantLease(ctx, r.store, ttl, span{key: r.key})
 	if err != nil {
 		return err
 	}
@@ -124,8 +126,11 @@ func (r *Registration) withDeniedKey(err error) error {
 func (r *Registration) keepListed(ctx context.Context) {
 	for {
 		revision, err := r.repair(ctx)
+		err = moveToChild(ctx, &r.store, err, span{key: r.key})
 		if ctx.Err() != nil {
 			return
+		} else if err == errMovedToChild {
+			continue
 		}
 		r.lastError.Store(new(r.withDeniedKey(err)))
 		if err != nil || !r.awaitDeletion(ctx, revision) {
@@ -138,8 +143,9 @@ func (r *Registration) keepListed(ctx context.Context) {
 func (r *Registration) repair(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, registrationCheckTime)
 	defer cancel()
-	if r.lease.history.Err() != nil {
-		// A restore may have brought the key back, with an old value and a lease that nobody renews.
+	if r.lease.history.Err() != nil || r.lease.store != r.store {
+		// A restore may have brought the key back, with an old value and a lease that nobody renews. A child has inherited such a lease.
+		r.lease.stopRenewing()
 		if err := r.list(ctx, r.lease.ttl); err != nil {
 			return 0, err
 		}
@@ -153,7 +159,7 @@ func (r *Registration) repair(ctx context.Context) (int64, error) {
 	}
 
 	if r.lease.renewing.Err() != nil {
-		lease, err := grantLease(ctx, r.store, r.lease.ttl)
+		lease, err := grantLease(ctx, r.store, r.lease.ttl, span{key: r.key})
 		if err != nil {
 			return 0, err
 		}

@@ -217,6 +217,8 @@ type trackedRun struct {
 	// lockStore has the required locks, and lockGuard their conditions.
 	lockStore *clientv3.Client
 	lockGuard []clientv3.Cmp
+	// requiredStore is the store of the latest lock that the function has passed, even if that store has then failed.
+	requiredStore atomic.Pointer[clientv3.Client]
 	// wideSpans were read from the shards in wideSplits, but extend beyond one route. No condition notices a new route in them.
 	wideSpans  []span
 	wideSplits []map[string]span
@@ -247,11 +249,28 @@ func (r *trackedRun) join(stores []*clientv3.Client, spans []span) (targets []pa
 	if err := beginAll(r.ctx, added...); err != nil {
 		return nil, err
 	}
+	if err := r.refuseChildren(added); err != nil {
+		return nil, err
+	}
 	if index := slices.IndexFunc(added, (*partState).isLegacy); index >= 0 {
 		const message = "concur: Run needs feature level %d in namespace %q; upgrade all its members first"
 		return nil, rejectf(codes.FailedPrecondition, message, snapshotLevel, added[index].router.name)
 	}
 	return targets, nil
+}
+
+// refuseChildren ends a run that uses both a parent and its child, because it would not see its own writes.
+func (r *trackedRun) refuseChildren(added []*partState) error {
+	for _, p := range added {
+		if routes := p.router.shardRoutes.Load(); routes != nil {
+			for _, ancestor := range routes.ancestry(p.router.name)[1:] {
+				if r.parts[ancestor] != nil {
+					return splitError(ancestor)
+				}
+			}
+		}
+	}
+	return nil
 }
 
 // end returns the run's parts, by namespace id, or its first error.

@@ -17,6 +17,7 @@ func (tx *Tx) Require(lock Lock) error {
 	if len(lock.Guard) == 0 {
 		return tx.refuse(rejectf(codes.InvalidArgument, "concur: the lock has no Guard"))
 	}
+	tx.run.requiredStore.Store(lock.Store)
 	keys := []span{{key: string(lock.Guard[0].KeyBytes())}}
 	return tx.In(lock.Store).access(keys, func(targets []partSpan) error {
 		run, part := tx.run, targets[0].part
@@ -30,6 +31,12 @@ func (tx *Tx) Require(lock Lock) error {
 		part.If = append(part.If, lock.Guard...)
 		return nil
 	})
+}
+
+// isLockSplit reports whether the lock's shard has failed the run because its route has grown. A lock does not move with its keys.
+func (r *trackedRun) isLockSplit(err error) bool {
+	router := routerOf(r.requiredStore.Load())
+	return router != nil && CauseOf(err) == causeShardSplit && replacedNamespace(err) == router.name
 }
 
 // hasLostLock tells a lost lock from other conflicts, after the run has ended without a commit.
