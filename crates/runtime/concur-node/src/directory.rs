@@ -24,6 +24,8 @@ mod ensemble;
 #[cfg(feature = "serve")]
 mod group_call;
 mod hosted_groups;
+#[cfg(feature = "serve")]
+mod import_link;
 mod kind;
 mod leader_duties;
 mod local_reads;
@@ -58,6 +60,8 @@ pub use backups::SnapshotLabel;
 pub use checked_copy::CheckedCopy;
 pub use consent::ConsentCheck;
 pub use hosted_groups::{HostedGroups, HostedRecord};
+#[cfg(feature = "serve")]
+pub use import_link::ImportLink;
 #[cfg(feature = "serve")]
 pub(crate) use kind::load_stored_copy;
 pub(crate) use kind::{DirectoryKind, load_previous_copy};
@@ -109,6 +113,8 @@ pub(crate) struct DirectoryContext {
     pub(crate) custom_default_kind: Option<&'static str>,
     /// The quota of the namespaces that set none.
     pub(crate) default_quota_bytes: Option<u64>,
+    /// How long this node's flags keep the history of the stores that set none.
+    pub(crate) default_history_ms: Option<u64>,
     pub(crate) backup_times: BackupTimes,
     pub(crate) saved_ids: SavedIds,
     pub(crate) last_check: checked_copy::LastCheck,

@@ -67,7 +67,7 @@ pub use directory::{
     load_strict_access, store_access_rules, store_strict_access,
 };
 #[cfg(feature = "serve")]
-pub use directory::{ProtectionSurvey, ReportedProtection};
+pub use directory::{ImportLink, ProtectionSurvey, ReportedProtection};
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]
 pub use error::AuthSetupError;

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 
 pub use in_process::InProcessTransport;
 #[cfg(feature = "serve")]
-pub(crate) use in_process_queries::{InProcessQueries, QueryHandler};
+pub(crate) use in_process_queries::{InProcessQueries, QueryHandler, Responder};
 pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
 use peer_info::{INBOX_MAX, PeerVerdicts, lock};
 #[cfg(all(test, feature = "serve"))]

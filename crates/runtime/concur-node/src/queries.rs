@@ -14,5 +14,5 @@ mod router;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use client::PeerClient;
+pub(crate) use client::{PeerClient, QueryConnection};
 pub(crate) use router::{QueryRouter, QueryService};

@@ -1,12 +1,13 @@
 //! The query with which one namespace asks another a short question. The node only routes it, and a frontend's handler answers.
 
 use super::DirectoryHandle;
-use crate::groups::group_table::GroupCallHandler;
+use crate::groups::group_table::{GroupCallHandler, GroupEntry};
 use crate::queries::catalog::GroupCallQuery;
 use bytes::Bytes;
 use concur_base::GroupId;
 use concur_directory::peer_address;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
 
 impl DirectoryHandle {
     /// Sets the handler of the calls to this node's groups. Only the first one counts.
@@ -45,10 +46,15 @@ impl DirectoryHandle {
     }
 
     async fn answer_group_call(&self, id: GroupId, request: Bytes) -> Option<Bytes> {
+        let group = self.held_group(id)?;
+        self.0.groups.call_handler.get()?(group, request, self.0.node.config.request_timeout).await
+    }
+
+    /// A running group of which the directory knows that this node has a copy.
+    pub(super) fn held_group(&self, id: GroupId) -> Option<Arc<GroupEntry>> {
         let directory = self.local_copy()?;
         // A former member with an empty disk may run an empty copy.
         let namespace = directory.namespaces.get(&id).filter(|namespace| namespace.holders.contains_key(self.node_name()))?;
-        let group = self.0.groups.get(&namespace.name).filter(|group| group.id == id)?;
-        self.0.groups.call_handler.get()?(group, request, self.0.node.config.request_timeout).await
+        self.0.groups.get(&namespace.name).filter(|group| group.id == id)
     }
 }

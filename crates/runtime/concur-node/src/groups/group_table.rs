@@ -29,6 +29,7 @@ pub struct Groups {
     entries: Arc<RwLock<BTreeMap<String, Arc<GroupEntry>>>>,
     changes: watch::Sender<()>,
     pub(crate) call_handler: Arc<OnceLock<GroupCallHandler>>,
+    pub(crate) import_handler: Arc<OnceLock<GroupCallHandler>>,
 }
 
 impl Groups {

@@ -23,6 +23,7 @@ pub(super) fn build_router(directory: &DirectoryHandle, surveyor: &Surveyor) -> 
         .route(directory, DirectoryHandle::handle_recoveries_query)
         .route(directory, DirectoryHandle::handle_settings_query)
         .route(directory, DirectoryHandle::handle_group_call_query)
+        .route(directory, DirectoryHandle::handle_import_query)
         .route(directory, DirectoryHandle::handle_clock_query)
         .route_presence(directory, DirectoryHandle::presence)
         .route_enrolment(directory, DirectoryHandle::handle_announce_query)

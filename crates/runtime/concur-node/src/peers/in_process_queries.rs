@@ -4,9 +4,13 @@ use super::peer_info::lock;
 use concur_http::ResponseFuture;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
+use tonic::body::Body;
 
-/// Responds to a path, if it is a query's.
-pub(crate) type QueryHandler = dyn Fn(&str) -> Option<ResponseFuture> + Send + Sync;
+/// Finds the responder for a path, if it is a query's.
+pub(crate) type QueryHandler = dyn Fn(&str) -> Option<Responder> + Send + Sync;
+
+/// Responds to one query, given its body.
+pub(crate) type Responder = Box<dyn FnOnce(Body) -> ResponseFuture>;
 
 /// The query handlers of the running members, by address.
 #[derive(Debug, Clone, Default)]
@@ -18,8 +22,8 @@ impl InProcessQueries {
         lock(&self.0).insert(address, Arc::downgrade(handler));
     }
 
-    pub(crate) fn call(&self, address: &str, path: &str) -> Option<ResponseFuture> {
+    pub(crate) fn call(&self, address: &str, path: &str, body: Body) -> Option<ResponseFuture> {
         let handler = lock(&self.0).get(address)?.upgrade()?;
-        handler(path)
+        Some(handler(path)?(body))
     }
 }

@@ -188,6 +188,41 @@ impl PeerQuery for GroupCallQuery {
     }
 }
 
+/// Carries a growing shard's keys to a voter of one of its children.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ImportQuery {
+    pub(crate) child: GroupId,
+    /// The node that the sender has checked. Another node at its address refuses the query.
+    pub(crate) node: String,
+    /// If it is empty, the query only asks whether the node may receive the child's keys.
+    pub(crate) request: Bytes,
+}
+
+impl PeerQuery for ImportQuery {
+    const NAME: &'static str = "Import";
+    /// More than the largest command.
+    const BODY_BYTES_MAX: usize = 64 << 20;
+    type Reply = Bytes;
+
+    fn encode_arguments(&self) -> String {
+        format!("/{}/{}", self.child.0, base16ct::lower::encode_string(self.node.as_bytes()))
+    }
+
+    fn decode_arguments(arguments: &str) -> Option<Self> {
+        let (child, digits) = split_pair(arguments)?;
+        let node = String::from_utf8(base16ct::mixed::decode_vec(digits).ok()?).ok()?;
+        Some(Self { child: GroupId(child.parse().ok()?), node, request: Bytes::new() })
+    }
+
+    fn body(&self) -> Bytes {
+        self.request.clone()
+    }
+
+    fn with_body(self, request: Bytes) -> Self {
+        Self { request, ..self }
+    }
+}
+
 /// Asks for a node's wall clock.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClockQuery;

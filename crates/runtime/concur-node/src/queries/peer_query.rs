@@ -1,4 +1,4 @@
-//! `PeerQuery` describes a query between the running nodes of a cluster: a POST without a body, whose arguments are in its path.
+//! `PeerQuery` describes a query between the running nodes of a cluster: a POST whose arguments are in its path.
 
 use bytes::Bytes;
 use concur_base::Wire;
@@ -10,6 +10,8 @@ pub(crate) trait PeerQuery: Sized {
     const NAME: &'static str;
     /// The sender discards a larger reply.
     const REPLY_BYTES_MAX: usize = 1 << 20;
+    /// The receiver refuses a larger body. Most queries have none.
+    const BODY_BYTES_MAX: usize = 0;
     /// Whether the sender also asks a node that is known to have another history.
     const CROSSES_HISTORIES: bool = false;
 
@@ -20,6 +22,16 @@ pub(crate) trait PeerQuery: Sized {
 
     /// Returns `None` unless the end of a path has this query's arguments.
     fn decode_arguments(arguments: &str) -> Option<Self>;
+
+    /// The data that is too large for a path.
+    fn body(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Completes a decoded query.
+    fn with_body(self, _body: Bytes) -> Self {
+        self
+    }
 }
 
 /// The encoding of a reply in a response.

@@ -2,11 +2,11 @@
 
 use super::enrolment::{EnrolmentGuard, EnrolmentQuery, PRESENCE_PATH, respond_to_enrolment};
 use super::peer_query::{PeerQuery, QueryReply, path_prefix};
-use crate::peers::QueryHandler;
+use crate::peers::{QueryHandler, Responder};
 use concur_directory::Presence;
 use concur_http::ResponseFuture;
 use http::{Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -36,14 +36,21 @@ impl QueryRouter {
     pub(crate) fn route<Owner, Q, F>(mut self, owner: &Owner, handler: fn(Owner, Q) -> F) -> Self
     where
         Owner: Clone + Send + Sync + 'static,
-        Q: PeerQuery + 'static,
+        Q: PeerQuery + Send + 'static,
         F: Future<Output = Option<Q::Reply>> + Send + 'static,
     {
         let owner = owner.clone();
         let prefix = path_prefix::<Q>(self.guard.link_cluster_id);
         self.peer_routes.push(Box::new(move |path: &str| {
             let query = Q::decode_arguments(path.strip_prefix(&prefix)?)?;
-            Some(respond(handler(owner.clone(), query)))
+            let owner = owner.clone();
+            let responder: Responder = Box::new(move |body: Body| {
+                respond(async move {
+                    let body = Limited::new(body, Q::BODY_BYTES_MAX).collect().await.ok()?.to_bytes();
+                    handler(owner, query.with_body(body)).await
+                })
+            });
+            Some(responder)
         }));
         self
     }
@@ -85,7 +92,7 @@ impl QueryRouter {
         Arc::new(move |path: &str| self.handle_peer_query(path))
     }
 
-    fn handle_peer_query(&self, path: &str) -> Option<ResponseFuture> {
+    fn handle_peer_query(&self, path: &str) -> Option<Responder> {
         self.peer_routes.iter().find_map(|route| route(path))
     }
 }
@@ -128,6 +135,9 @@ where
         if let Some(route) = self.router.enrolment_routes.get(request.uri().path()) {
             return route(Body::new(request.into_body()));
         }
-        self.router.handle_peer_query(request.uri().path()).unwrap_or_else(|| self.peers.call(request))
+        match self.router.handle_peer_query(request.uri().path()) {
+            Some(responder) => responder(Body::new(request.into_body())),
+            None => self.peers.call(request),
+        }
     }
 }

@@ -17,7 +17,7 @@ use concur_store::dir::{DataDir, Owner};
 use concur_testkit::TempDir;
 use concur_tls::Dialer;
 use http::{Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,7 @@ fn queries_keep_their_paths_and_reply_limits() {
     check_query(ProtectionSurveyQuery { level: Level::Eventual }, "Protection", "/applied", MIB);
     check_query(SettingsQuery { id, version: 11 }, "Settings", "/26/11", 4096);
     check_query(GroupCallQuery { id, request: Bytes::from_static(&[1, 0xab]) }, "GroupCall", "/26/01ab", MIB);
+    check_query(ImportQuery { child: id, node: "n1".into(), request: Bytes::new() }, "Import", "/26/6e31", MIB);
     check_query(super::catalog::ClockQuery, "Clock", "", MIB);
     check_query(RecoveriesQuery, "Recoveries", "", MIB);
     check_query(DirectoryReportQuery, "DirectoryRecovery", "/report", MIB);
@@ -93,14 +94,27 @@ fn protection_travels_in_headers() {
 async fn router_answers_only_its_cluster_and_says_when_it_cannot() {
     let handler = sample_handler();
 
-    let response = handler("/concur.peer.v1.Settings/00000000000000c1/26/3").unwrap().await.unwrap();
+    let response = handler("/concur.peer.v1.Settings/00000000000000c1/26/3").unwrap()(Body::empty()).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
 
-    let response = handler("/concur.peer.v1.Protection/00000000000000c1").unwrap().await.unwrap();
+    let response = handler("/concur.peer.v1.Protection/00000000000000c1").unwrap()(Body::empty()).await.unwrap();
     assert_eq!(response.status(), StatusCode::MISDIRECTED_REQUEST);
 
     assert!(handler("/concur.peer.v1.Settings/00000000000000c2/26/3").is_none());
     assert!(handler("/concur.peer.v1.Peer/Stream").is_none());
+}
+
+#[tokio::test]
+async fn router_passes_a_body_only_to_a_query_that_has_one() {
+    let handler = sample_handler();
+    let body = || Body::new(Full::new(Bytes::from_static(b"keys")));
+
+    let response = handler("/concur.peer.v1.Import/00000000000000c1/26/6e31").unwrap()(body()).await.unwrap();
+    let reply = response.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(Bytes::from_bytes(&reply).unwrap(), "keys");
+
+    let response = handler("/concur.peer.v1.Settings/00000000000000c1/26/3").unwrap()(body()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::MISDIRECTED_REQUEST);
 }
 
 #[tokio::test]
@@ -160,6 +174,7 @@ fn sample_guard() -> EnrolmentGuard {
 fn sample_handler() -> Arc<QueryHandler> {
     let router = QueryRouter::new(sample_guard())
         .route(&(), |(), query: SettingsQuery| async move { Some(Some("x".repeat(query.version as usize))) })
+        .route(&(), |(), query: ImportQuery| async move { Some(query.request) })
         .route(&(), |(), _: ProtectionQuery| async { None })
         .route(&(), |(), _: RecoveriesQuery| async { Some((Lineage::default(), Default::default())) });
     Arc::new(router).in_process_handler()
