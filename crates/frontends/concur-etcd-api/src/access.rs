@@ -73,6 +73,11 @@ fn admin_scope_of(call: Call) -> Option<AdminScope> {
     }
 }
 
+fn needs_open_store(call: Call) -> bool {
+    let is_report = matches!(call, Call::HealthCheck | Call::HealthWatch | Call::Status | Call::MemberList | Call::Alarm);
+    !is_report && !matches!(admin_scope_of(call), Some(AdminScope::Node | AdminScope::Consensus))
+}
+
 fn store_access_of(call: Call) -> StoreAccess {
     match call {
         Call::Status | Call::MemberList | Call::AuthStatus => StoreAccess::Status,
@@ -89,12 +94,13 @@ impl Etcd {
         call: Call,
         request: &Request<R>,
     ) -> impl Future<Output = Result<RequestContext, Status>> + Send {
+        // This precedes the look at auth, which a child gets when it opens.
+        let deadline = self.check_open(call).and_then(|()| self.deadline(request.metadata()));
         // While auth is disabled, credentials are neither parsed nor copied.
         let needs_auth = requirement_of(call) != Requirement::Public && self.needs_credentials();
         let admin_scope = admin_scope_of(call).filter(|_| self.hosting.is_some());
         let credentials =
             (needs_auth || admin_scope.is_some()).then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
-        let deadline = self.deadline(request.metadata());
         async move {
             let deadline = deadline?;
             match credentials {
@@ -143,11 +149,20 @@ impl Etcd {
 
     /// Identifies the client's user again, for the next message of a stream.
     pub(super) async fn reauthenticate(&self, call: Call, credentials: &Credentials) -> Result<RequestContext, Status> {
+        self.check_open(call)?;
         let deadline = Instant::now() + self.limits.request_timeout;
         if !self.needs_credentials() {
             return Ok(RequestContext::new(deadline, Account::Nobody));
         }
         self.authorize(call, credentials, deadline).await
+    }
+
+    /// Refuses a call to a shard that its growth has not opened yet, unless the call only concerns the group or the node.
+    pub(super) fn check_open(&self, call: Call) -> Result<(), Status> {
+        match self.hosting.as_ref().filter(|_| self.store.serving_state().may_be_closed() && needs_open_store(call)) {
+            Some(hosting) => hosting.access.namespaces.check_open(&hosting.group).map_err(denial_status),
+            None => Ok(()),
+        }
     }
 
     fn needs_credentials(&self) -> bool {

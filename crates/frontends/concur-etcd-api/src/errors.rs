@@ -4,6 +4,7 @@
 
 use concur_base::ErrorCause;
 use concur_http::overload::{OverloadCause, overload_status};
+use concur_kv::KvError;
 pub(crate) use concur_kv_grpc::{kv_error_status, oversized_status, rejection_status, token_rejection_status};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::watch::{CreateError, StreamEndReason};
@@ -165,6 +166,7 @@ pub(crate) fn watch_end_status(reason: StreamEndReason) -> Status {
         StreamEndReason::NoLeader => rejection_status(StoreRequestError::NoLeader),
         StreamEndReason::Stopped => rejection_status(StoreRequestError::Stopped),
         StreamEndReason::Overloaded => overload_status(OverloadCause::Watches, TOO_MANY_REQUESTS.text),
+        StreamEndReason::ShardSplit => kv_error_status(KvError::ShardSplit),
         StreamEndReason::InvalidRequest { code, message: reason } => Status::new(Code::from(code), reason),
     }
 }

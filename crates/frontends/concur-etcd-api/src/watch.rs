@@ -78,6 +78,7 @@ impl Etcd {
     async fn handle_watch(&self, request: Request<Streaming<PbRequest>>) -> Result<Response<WatchResponseStream>, Status> {
         let needs_leader = requires_leader(request.metadata());
         check_client_version(request.metadata())?;
+        self.check_open(Call::Watch)?;
         let stream = StreamId::next();
         let (sender, receiver) = queue(self.store.clone(), stream, RESPONSES_MAX, RESPONSE_BYTES_MAX);
         let open_request = WatchRequest { stream, action: WatchAction::Open { sender, needs_leader } };

@@ -4,12 +4,12 @@ use crate::metadata::{directory_error_status, not_applied, rejection};
 use crate::routing::{absence_status, locate_response};
 use concur_access::{Absence, Location, Namespaces};
 use concur_base::ErrorCause;
-use concur_directory::{Directory, keyspace_of_shard};
+use concur_directory::{Directory, Route, keyspace_of_shard};
 use concur_kv::keyspace::{ForeignKey, ShardAssignment};
 use concur_node::{CheckedCopy, GroupEntry};
 use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::rejection::Reason;
-use concur_proto::concur::admin::v1::{LocateKeyspaceResponse, LocateResponse, RouteLocation};
+use concur_proto::concur::admin::v1::{EarlierRoute, LocateKeyspaceResponse, LocateResponse, RouteLocation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::Status;
@@ -68,11 +68,19 @@ pub async fn locate_keyspace(namespaces: &Namespaces, keyspace: &str, needs_quor
         }
     }
     let mut locate = |namespace: String| locations.remove(&namespace).unwrap_or(LocateResponse { namespace, ..Default::default() });
-    let routes = routes
-        .iter()
-        .map(|route| RouteLocation { prefix: route.prefix.clone(), shards: route.shard_names(keyspace).map(&mut locate).collect() });
+    let routes = routes.iter().map(|route| RouteLocation {
+        prefix: route.prefix.clone(),
+        shards: route.shard_names(keyspace).map(&mut locate).collect(),
+        earlier_routes: earlier_routes(&directory, keyspace, &route.prefix),
+    });
     let (history, version) = directory.position();
     Ok(LocateKeyspaceResponse { keyspace: keyspace.into(), routes: routes.collect(), is_stale, history: history.0, version })
+}
+
+fn earlier_routes(directory: &Directory, keyspace: &str, prefix: &[u8]) -> Vec<EarlierRoute> {
+    let parent_id = directory.growth_at(keyspace, prefix).map(|growth| growth.parents.id);
+    let describe = |route: &Route| EarlierRoute { shards: route.shard_names(keyspace).collect(), is_present: Some(route.id) == parent_id };
+    directory.earlier_routes(keyspace, prefix).iter().map(describe).collect()
 }
 
 /// Why a copy of the directory has no route of a keyspace.

@@ -8,6 +8,7 @@ pub mod chunked_body;
 mod command_trace;
 mod credentials;
 mod denials;
+mod growth_duties;
 mod keyspaces;
 mod metadata;
 mod metering;
@@ -25,6 +26,7 @@ pub use backup_metadata::{add_backup_headers, backup_destination};
 pub use command_trace::{CommandTrace, describe_cross_command, describe_cross_reply};
 pub use credentials::credentials_from;
 pub use denials::{denial_status, root_reset_status};
+pub use growth_duties::maintain_growths;
 pub use keyspaces::{check_shard, locate_keyspace};
 pub use metadata::{
     check_namespace_id, directory_error_status, namespace_response, not_applied, parse_timeout, rejection, replaced_status,

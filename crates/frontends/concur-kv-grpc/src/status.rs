@@ -59,7 +59,9 @@ pub async fn paced(status: Status, deadline: Instant) -> Status {
 /// The status for a request that the store rejected.
 pub fn kv_error_status(error: KvError) -> Status {
     let cause = concur_kv_api::error::cause_of_store_error(error);
-    cause.attach(Status::new(Code::from(error.grpc_code()), error.text()))
+    let status = cause.attach(Status::new(Code::from(error.grpc_code()), error.text()));
+    // Clients repeat a request after these, and need the server's word that it had no effect.
+    if matches!(error, KvError::ShardSplit | KvError::ShardClosed | KvError::ShardGrowing) { not_applied(status) } else { status }
 }
 
 /// The status for a query of the history that the store cannot answer.

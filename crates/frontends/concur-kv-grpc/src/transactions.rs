@@ -10,7 +10,7 @@ use concur_kv::cross_txn::{
     StoreId, TURN_WAIT_MAX, Turn,
 };
 use concur_kv::{Account, Kv, KvError, Txn};
-use concur_kv_service::StoreHandle;
+use concur_kv_service::{StoreHandle, StoreRequestError};
 use concur_node::handle::{ClientId, Level};
 use concur_node::{DirectoryHandle, GroupEntry};
 use concur_proto::cause::CauseMetadata;
@@ -26,7 +26,7 @@ pub struct TransactionStore {
     /// Its id in transactions.
     pub id: StoreId,
     pub(crate) handle: StoreHandle,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl TransactionStore {
@@ -111,11 +111,17 @@ impl TransactionStore {
 
     /// Commits a command of the node itself.
     pub async fn execute(&self, command: &CrossCommand) -> Result<CrossReply, Status> {
-        let result = self.handle.execute(ClientId::default(), command.encode(&Account::Node, self.id), Instant::now() + self.timeout).await;
-        match CrossReply::decode(&result.map_err(rejection_status)?.0) {
+        match self.commit(command).await.map_err(rejection_status)? {
             CrossReply::Refused(error) => Err(cross_error_status(error)),
             reply => Ok(reply),
         }
+    }
+
+    /// Like [`execute`](Self::execute), but a refusal is a reply.
+    pub(crate) async fn commit(&self, command: &CrossCommand) -> Result<CrossReply, StoreRequestError> {
+        let encoded = command.encode(&Account::Node, self.id);
+        let (reply, _) = self.handle.execute(ClientId::default(), encoded, Instant::now() + self.timeout).await?;
+        Ok(CrossReply::decode(&reply))
     }
 
     /// Reads the summary of the store's transactions.
@@ -145,7 +151,7 @@ impl TransactionStore {
         Ok(self.inquire(directory, inquiry).await)
     }
 
-    async fn read<T: Send + 'static>(&self, level: Level, read: impl FnOnce(&Kv) -> T + Send + 'static) -> Result<T, Status> {
+    pub(crate) async fn read<T: Send + 'static>(&self, level: Level, read: impl FnOnce(&Kv) -> T + Send + 'static) -> Result<T, Status> {
         self.handle.read(level, self.handle.metadata_footprint(), Instant::now() + self.timeout, read).await.map_err(rejection_status)
     }
 

@@ -42,6 +42,7 @@ impl NativeFrontend {
     /// Every user of a namespace may open a session.
     pub(super) async fn authorize_session(&self, group: &GroupEntry, credentials: &Credentials) -> Result<(), Status> {
         let access = &self.shared.access;
+        access.namespaces.check_open(group).map_err(denial_status)?;
         access.authorize_user(group, credentials).await.map_err(denial_status)?;
         match (store_of(group), tree_of(group)) {
             (None, None) => {

@@ -192,7 +192,7 @@ concur_kv_grpc::grpc_service!(
                     self.shared.directory.catch_up().await;
                     snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?)
                 }
-                None => snapshot::Source::Current(handle.snapshot_source(timeout).await.map_err(rejection_status)?),
+                None => snapshot::Source::Current(snapshot::current_source(&group, timeout).await?),
             };
             // The member may have learnt only while it caught up that auth is enabled.
             if !was_protected && is_auth_enabled(&group) {

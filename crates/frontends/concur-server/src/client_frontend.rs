@@ -13,7 +13,7 @@ use concur_http::{
     CallFuture, ClientThreads, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture,
     ServeLimits, client_limits,
 };
-use concur_kv_grpc::maintain_transactions;
+use concur_kv_grpc::{maintain_growths, maintain_transactions};
 use concur_kv_service::auth::Authenticator;
 use concur_kv_service::erasure::maintain_erasures;
 use concur_native_api::{NativeContext, NativeService, RegionCatalog};
@@ -123,7 +123,8 @@ impl Frontend for ClientFrontend {
         tasks.spawn(async move {
             let namespaces = &mirror_access.namespaces;
             let erasure_duties = maintain_erasures(&namespaces.directory, &namespaces.groups, mirror_access.timeout);
-            let store_duties = async { tokio::join!(maintain_transactions(&mirror_access), erasure_duties) };
+            let store_duties =
+                async { tokio::join!(maintain_transactions(&mirror_access), maintain_growths(&mirror_access), erasure_duties) };
             tokio::select! {
                 _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), store_duties, cleanup) } => {}
                 () = namespaces.maintain_access_rules(stored_rules) => {}

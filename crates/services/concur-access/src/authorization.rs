@@ -74,6 +74,9 @@ impl AccessControl {
 
     /// Like [`identify`](Self::identify), for any kind of access.
     pub async fn identify_for(&self, group: &GroupEntry, credentials: &Credentials, access: StoreAccess) -> Result<Account, Denial> {
+        if access != StoreAccess::Status {
+            self.namespaces.check_open(group)?;
+        }
         match self.namespaces.store_with_auth(group).await.or_else(|| group.service().filter(|_| self.is_strict())) {
             Some(store) => self.identify_in_store(group, store, credentials, access, Instant::now() + self.timeout).await,
             None => Ok(Account::Nobody),

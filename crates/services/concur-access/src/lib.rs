@@ -36,6 +36,7 @@ mod auth_order;
 mod authenticator;
 mod authorization;
 mod backups;
+mod closed_shards;
 mod closure;
 mod decision;
 mod denial;

@@ -71,6 +71,7 @@ impl Authenticator {
         }
         let user_result = match store.filter(|(group, _)| !self.namespaces.is_primary(group.id)) {
             Some((group, store)) => {
+                self.namespaces.check_open(group)?;
                 self.refresh_if_open(group).await;
                 match is_auth_enabled(group) {
                     true => self.log_in_user(group, store, login).await,

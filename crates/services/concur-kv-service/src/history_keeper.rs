@@ -66,12 +66,13 @@ impl HistoryKeeper {
         let sample = HistorySample { monotonic_ms: now_ms, wall_ms, is_leader, is_node_short };
         let by_setting = self.retention.due_compaction(kv, sample);
         let by_flags = self.follow_flags(kv, has_period || wanted_ms.is_some(), now_ms).filter(|_| is_leader);
+        let compaction = by_setting.or(by_flags).and_then(|revision| limit_to_growth(revision, kv));
 
         // A new store's first command must be its quota.
         let is_outdated = has_timeline && stored_ms != Some(wanted_ms) && !is_new_store(local);
         if is_leader && is_outdated {
             self.propose_period(local, wanted_ms, now_ms);
-        } else if let Some(revision) = by_setting.or(by_flags) {
+        } else if let Some(revision) = compaction {
             local.propose(Command::Compact { revision }.by_node().to_bytes());
         }
     }
@@ -134,4 +135,10 @@ impl HistoryKeeper {
             local.propose(SetHistory { period_ms }.encode());
         }
     }
+}
+
+/// The part of a compaction that a growth allows, if any is left.
+fn limit_to_growth(revision: Revision, kv: &Kv) -> Option<Revision> {
+    let Some(limit) = kv.compaction_limit() else { return Some(revision) };
+    (limit > kv.history_start()).then_some(revision.min(limit))
 }

@@ -11,7 +11,8 @@ use crate::transactions::ResolverTask;
 use crate::watch::{WatchHub, WatchLimits};
 use bytes::Bytes;
 use concur_base::{Corrupt, Ordering};
-use concur_kv::{Kv, Retention};
+use concur_directory::recovery::GrowthRole;
+use concur_kv::{Kv, Retention, SuccessorRole};
 use concur_node::handle::Handle;
 use concur_node::{Attachment, EntryScan, EntryVisitor, GroupContext, GroupOptions, Kind, Kinds, LocalReplica, Seed};
 use std::sync::Arc;
@@ -58,6 +59,15 @@ impl Kind for StoreKind {
         Some(self.options.quota_bytes)
     }
 
+    fn default_history_ms(&self) -> Option<u64> {
+        match self.options.retention {
+            Retention::Everything => None,
+            Retention::Period { keep_ms } => Some(keep_ms),
+            // The revisions may be of any age.
+            Retention::Revisions { .. } => Some(concur_directory::HISTORY_MS_MAX),
+        }
+    }
+
     fn create_machine(&self, group: &GroupOptions) -> Kv {
         let ordering = match group.order {
             Ordering::Total => concur_kv::Ordering::Total,
@@ -72,7 +82,13 @@ impl Kind for StoreKind {
             return concur_kv::write_state_with_history(scan, emit);
         }
         let raise = |revision| seed.raised_revision(revision);
-        if !concur_kv::write_successor_state(scan, raise, seed.auth_revision_min, seed.requires_auth, emit)? {
+        let role = match &seed.growth {
+            Some(GrowthRole::SealedParent(route)) => SuccessorRole::SealedParent { route: route.id.into(), count: route.shard_count },
+            Some(GrowthRole::Child | GrowthRole::LostChild) => SuccessorRole::Child,
+            None if seed.copy.is_some() => SuccessorRole::Recovered,
+            None => SuccessorRole::Restored,
+        };
+        if !role.write_state(scan, raise, seed.auth_revision_min, seed.requires_auth, emit)? {
             return Err(Corrupt::new(format!(
                 "the copy precedes `auth enable`, and would be open to all. To accept that, run `concur namespace cancel {}`, and recover \
                  it with --accept-open",
@@ -106,6 +122,7 @@ impl Kind for StoreKind {
         serving_state.set_lock_ttl_min_s(lock_ttl_min_s(local, context.config.election_timeout));
         // This must precede the first request, which would otherwise see auth as disabled and be admitted.
         serving_state.auth().update_from(kv.auth());
+        serving_state.update_growth_from(kv);
         // Streams that need a leader end after three election timeouts without one, as in etcd.
         let limits = WatchLimits { notify_interval, leaderless_timeout: context.config.election_timeout * 3, ..WatchLimits::default() };
         let mut watch_hub = WatchHub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use concur_kv::Kv;
 use concur_kv::cross_txn::{CrossReply, Turn};
+use concur_kv::keyspace::growth::GrowthPhase;
+use concur_kv::{Kv, Revision};
 use tokio::sync::{oneshot, watch};
 
 use crate::auth_cache::AuthCache;
@@ -46,6 +47,8 @@ pub struct ServingState {
     transaction_duties: Mutex<TransactionDuties>,
     erasure_status: Mutex<QueueStatus>,
     turn_waiters: Mutex<TurnWaiters>,
+    growth_phase: Mutex<GrowthPhase>,
+    may_be_closed: AtomicBool,
 }
 
 /// The state of the `user_lease` module.
@@ -78,6 +81,23 @@ impl ServingState {
 
     pub(crate) fn set_erasure_status(&self, status: QueueStatus) {
         *self.erasure_status.lock().unwrap_or_else(PoisonError::into_inner) = status;
+    }
+
+    /// The store's phase in a growth.
+    pub fn growth_phase(&self) -> GrowthPhase {
+        *self.growth_phase.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the store is a closed child of a growth, or is as empty as a child before its first import.
+    pub fn may_be_closed(&self) -> bool {
+        self.may_be_closed.load(Ordering::Acquire)
+    }
+
+    /// Call it after the update of the auth cache, so that a child is never open without its users.
+    pub(crate) fn update_growth_from(&self, kv: &Kv) {
+        let phase = kv.growth_phase();
+        *self.growth_phase.lock().unwrap_or_else(PoisonError::into_inner) = phase;
+        self.may_be_closed.store(phase.is_closed() || kv.revision() == Revision::EMPTY, Ordering::Release);
     }
 
     /// Sets whether the disk is full.

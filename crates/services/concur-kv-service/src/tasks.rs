@@ -198,6 +198,7 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.auth().update_from(local.replica().machine().auth());
         // After the auth cache: frontends trust a member to know whether auth is enabled.
         serving_state.set_member_state(local.replica().member_state());
+        serving_state.update_growth_from(local.replica().machine());
         if serving_state.is_diverged() || local.replica().is_diverged() || local.refuses_clients() {
             self.options.watch_hub.reset(local.replica().machine().revision());
         }
@@ -272,6 +273,7 @@ impl GroupTasks<Kv> for StoreTasks {
         status.can_have_users = true;
         status.is_auth_enabled = machine.auth().is_enabled();
         status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));
+        status.has_own_users = machine.auth().has_own_users();
         status.root_hash = root_hash(machine.auth());
         status.add_warnings(self.options.serving_state.port_error().map(|error| Finding::new(Cause::PortUnavailable, error)));
         status.add_warnings(transactions::lock_warnings(machine, &status.namespace));

@@ -5,6 +5,7 @@ use concur_base::Time;
 use concur_kv::cross_txn::{
     CrossCommand, CrossStatus, FenceState, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, SNAPSHOT_LEVEL, StoreId,
 };
+use concur_kv::keyspace::growth::GrowthCommand;
 use concur_kv::{Account, Kv};
 use concur_node::finding::{Cause, Finding, Remedy};
 use concur_node::{LocalReplica, Urgency};
@@ -65,6 +66,8 @@ impl ResolverTask {
 pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
     match command {
         CrossCommand::Commit { .. } | CrossCommand::CommitGuarded { .. } => Urgency::Normal,
+        CrossCommand::Growth(GrowthCommand::Import(_)) => Urgency::Paced,
+        CrossCommand::Growth(GrowthCommand::Seal { .. }) => Urgency::CriticalWrite,
         _ if command.uses_fence() && command.may_grow_store() => Urgency::Normal,
         CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::ForceResolve { .. } => Urgency::CriticalWrite,
         _ if command.may_grow_store() => Urgency::PromptReply,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use concur_kv::keyspace::growth::GrowthPhase;
 use concur_kv::{Account, Kv, KvError, Record, Revision};
 use concur_node::requests::{Outcome, RequestLog, WATCH_REPORT_INTERVAL, WatchMeter};
 
@@ -234,6 +235,9 @@ impl WatchHub {
             let caught_up = Vec::from_iter(self.watchers.keys().copied().filter(|key| !self.lagging_watchers.contains(key)));
             caught_up.into_iter().for_each(|key| self.end_watch(key, ResponseKind::Aborted(error.to_string())));
         }
+        if !self.watchers.is_empty() && matches!(kv.growth_phase(), GrowthPhase::Sealed { .. }) {
+            self.end_completed_streams();
+        }
     }
 
     /// Runs periodic work: sends progress notifications, ends streams that require a missing leader, and removes closed streams.
@@ -302,6 +306,11 @@ impl WatchHub {
     }
 
     fn create_watch(&mut self, stream: StreamId, mut spec: WatchSpec, kv: &Kv) {
+        // The present lies in the children, which may have changed since they opened.
+        if spec.start_revision == 0 && kv.growth_phase().is_sealed() {
+            return self.end_stream(stream, StreamEndReason::ShardSplit);
+        }
+
         let Some(state) = self.streams.get_mut(&stream) else { return };
         let key = if spec.key.is_empty() { &[0][..] } else { &spec.key };
         let permission = kv.auth().check_read(&spec.account, key, &spec.range_end);
@@ -405,6 +414,26 @@ impl WatchHub {
             state.sender.end(reason);
         }
         self.close_stream(stream);
+    }
+
+    /// Ends the streams whose watchers have all changes of a sealed store, and first tells each watcher the final revision.
+    fn end_completed_streams(&mut self) {
+        let progress = self.progress_response();
+        let mut completed_streams = Vec::new();
+        for (&stream, state) in &self.streams {
+            let keys = || state.watchers_by_id.values();
+            if state.watchers_by_id.is_empty() || keys().any(|key| self.lagging_watchers.contains(key)) || !state.has_capacity() {
+                continue;
+            }
+            for watcher in keys().map(|key| &self.watchers[key]).filter(|watcher| watcher.next_revision <= self.revision.next()) {
+                state.sender.push(Response { watch_id: watcher.id, ..progress.clone() });
+            }
+            completed_streams.push(stream);
+        }
+
+        for stream in completed_streams {
+            self.end_stream(stream, StreamEndReason::ShardSplit);
+        }
     }
 
     fn remove_watcher(&mut self, key: WatcherKey) {

@@ -11,6 +11,9 @@
 //! Ids and the order of responses follow etcd: `created` precedes events, all events of one revision are in one response unless the watcher
 //! accepts fragments, and a progress response is sent only after all earlier events.
 //!
+//! Once a [growth](concur_kv::keyspace::growth) has sealed the store and its revision is final, a stream gets its remaining changes and a
+//! progress response for each watch, and then ends. Its client continues in the children from that revision.
+//!
 //! The hub stores no events and performs no I/O; time is an argument of [`WatchHub::tick`].
 
 mod change_cache;

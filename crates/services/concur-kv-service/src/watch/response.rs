@@ -151,6 +151,9 @@ pub enum StreamEndReason {
     /// There are too many streams, or this one sends requests faster than it reads responses.
     #[error("too many requests are queued")]
     Overloaded,
+    /// A growth has replaced the store, and its watches have all its changes.
+    #[error("{}", KvError::ShardSplit)]
+    ShardSplit,
     /// The stream's request cannot be decoded. The frontend chooses the code and the message.
     #[error("{message}")]
     InvalidRequest {

@@ -1,6 +1,8 @@
 //! A single watch that is read response by response. The native API and applications that embed a member use it.
 
-use super::{Change, CreateError, Response, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue};
+use super::{
+    Change, CreateError, Response, ResponseKind, ResponseReceiver, StreamEndReason, StreamId, WatchAction, WatchRequest, WatchSpec, queue,
+};
 use crate::handle::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
 use concur_kv::{KvError, RevisionInfo};
@@ -38,7 +40,7 @@ pub enum WatchUpdate {
     Changes(Vec<KeyChange>, u64),
     /// The requested history was compacted; this is the oldest remaining revision.
     Compacted(u64),
-    /// The user may not read these keys.
+    /// The user may not read these keys, or other shards have them now.
     Denied(KvError),
     /// The watch ended for this reason, and would end on any other member too.
     Ended(String),
@@ -92,6 +94,7 @@ impl Stream for Subscription {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WatchUpdate>> {
         let update = ready!(Pin::new(&mut self.receiver).poll_next(context)).map(|result| match result {
             Ok(response) => to_update(self.start_revision, self.wants_previous, &response),
+            Err(StreamEndReason::ShardSplit) => WatchUpdate::Denied(KvError::ShardSplit),
             Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
         });
         if let Some(WatchUpdate::Changes(_, revision)) = update {

@@ -6,6 +6,7 @@ mod admin_api;
 mod admin_fields;
 mod batch;
 mod erasure;
+mod growth;
 mod history;
 mod lookup;
 mod operators;
