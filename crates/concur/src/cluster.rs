@@ -5,6 +5,7 @@ pub(crate) mod error;
 pub(crate) mod group_observer;
 pub(crate) mod member_lookup;
 pub(crate) mod partial_readiness;
+mod route_users;
 pub(crate) mod store;
 
 use crate::cluster::group_observer::GroupObserver;

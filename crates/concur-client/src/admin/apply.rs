@@ -8,6 +8,7 @@ mod executor;
 mod observation;
 mod progress;
 mod readiness;
+mod route_users;
 
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
@@ -90,7 +91,11 @@ impl Admin {
         let wait_time = options.wait_time.unwrap_or(Duration::MAX);
 
         match tokio::time::timeout(wait_time, Box::pin(executor.run())).await {
-            Ok(result) => result,
+            Ok(result) => {
+                // This also follows a failure, because the next plan no longer adds those routes.
+                let copy_result = Box::pin(self.copy_users_to_new_routes(plan)).await;
+                result.and_then(|remaining| copy_result.map(|()| remaining))
+            }
             Err(_) => {
                 let state = executor.describe_state();
                 Err(Error::unreachable(format!(

@@ -36,6 +36,8 @@ pub struct KeyspaceAdmin {
     pub(super) admin: Admin,
     pub(super) name: String,
     pub(super) map: KeyspaceMap,
+    /// The routes that a growth has replaced, and whose shards still exist.
+    former_routes: Vec<Route>,
 }
 
 /// The results of one operation on several shards, by shard.
@@ -65,10 +67,16 @@ impl Admin {
         if routes.is_empty() {
             return Err(Error::invalid(format!("the keyspace {name} has no shards yet; see `concur keyspace add-route`")));
         }
+
+        let mut former_routes = Vec::new();
+        for route in &routes {
+            let former = route.earlier_routes.last().filter(|earlier| earlier.is_present);
+            former_routes.extend(former.map(|former| Route::new(route.prefix.clone(), former.shards.clone())));
+        }
         let routes =
             routes.into_iter().map(|route| Route::new(route.prefix, Vec::from_iter(route.shards.into_iter().map(|it| it.namespace))));
         let map = KeyspaceMap::new(routes.collect()).map_err(|error| Error::failed(error.to_string()))?;
-        Ok(KeyspaceAdmin { admin: self.clone(), name: name.into(), map })
+        Ok(KeyspaceAdmin { admin: self.clone(), name: name.into(), map, former_routes })
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{Cluster, ClusterError, DecisionMaking, ReconfigureError, Refused, Ru
 use concur_base::{Epoch, Wire};
 use concur_directory::apply::{Instruction, Rollout, StartRollout};
 use concur_directory::merge_listing;
+use concur_node::handle::GroupStatus;
 use concur_peers::{APPLY_LEVEL, Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -124,6 +125,14 @@ impl Cluster {
         let mut rollout = plan.rollout(consents)?;
         let view = Box::pin(self.roll_out(&mut rollout)).await?;
         self.await_members(|member| has_applied(member, &view)).await;
+
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while let Err(reason) = Box::pin(self.copy_users_to_new_routes(&plan, &view)).await {
+            if Instant::now() >= deadline {
+                return Err(ClusterError::Unapplied(vec![format!("a new route may lack the users of its keyspace: {reason}")]));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
 
         let remaining = apply::plan(desired, &self.add_reports(view).await)?;
         let unapplied = self.describe_unapplied(&remaining);
@@ -247,6 +256,7 @@ impl Cluster {
     async fn add_reports(&self, view: ClusterView) -> Observed {
         let mut observed = Observed::new(view);
         observed.used_bytes = self.used_bytes().await;
+        observed.key_counts = self.largest(|status| status.gauges.get("keys").copied().unwrap_or(0)).await;
         for member in &self.members {
             observed.node_settings.insert(member.name().into(), self.system.node_settings());
         }
@@ -255,12 +265,17 @@ impl Cluster {
 
     /// The size of each namespace's largest copy.
     async fn used_bytes(&self) -> BTreeMap<String, u64> {
+        self.largest(|status| status.storage_used_bytes).await
+    }
+
+    /// For each namespace, the largest value of a measure among its copies.
+    async fn largest(&self, measure: fn(&GroupStatus) -> u64) -> BTreeMap<String, u64> {
         let groups: Vec<_> = self.running_members().flat_map(RunningMember::groups).collect();
         let mut sizes = BTreeMap::new();
         for group in groups {
             if let Ok(status) = group.any_handle().status().await {
                 let size: &mut u64 = sizes.entry(group.name.clone()).or_default();
-                *size = status.storage_used_bytes.max(*size);
+                *size = measure(&status).max(*size);
             }
         }
         sizes

@@ -2,7 +2,9 @@
 
 use crate::first_example::{REGIONS, get, put, strategy_of};
 use concur::apply::{Consent, Subject};
-use concur::{ClusterError, DecisionMaking, Namespace, System};
+use concur::directory::DirectoryRequest;
+use concur::kv::{AuthCommand, Command, KvError};
+use concur::{ClientError, ClusterError, DecisionMaking, Keyspace, Namespace, Route, System};
 use concur_testkit::TempDir;
 use std::time::Duration;
 
@@ -113,4 +115,31 @@ async fn local_reads_start_from_the_system_and_a_restart_does_not_undo_an_apply(
 
     let cluster = leased.concur().await.unwrap();
     assert_eq!(cluster.diff(&leased).await.unwrap().consents(), [Consent::Clients("flags".into())].into());
+}
+
+#[tokio::test]
+async fn added_route_gets_the_users_of_its_keyspace() {
+    let mut system = System::in_regions(REGIONS);
+    system.keyspaces.push(Keyspace::new("players"));
+    system.keyspaces[0].routes.push(Route::new("eu/", 1));
+    let cluster = system.concur().await.unwrap();
+    cluster.apply(&system).await.unwrap();
+
+    let member = cluster.member_at("tokyo").unwrap();
+    let shard_of = async |route: usize| {
+        let view = member.directory().send(DirectoryRequest::list()).await.unwrap();
+        member.store(&view.keyspaces[0].routes[route].shards[0]).unwrap()
+    };
+    let add_user = |name: &str| AuthCommand::UserAdd { name: name.into(), password: Default::default(), no_password: true };
+    let grant = AuthCommand::UserGrantRole { name: "root".into(), role: "root".into() };
+    for command in [add_user("ada"), add_user("root"), grant, AuthCommand::Enable] {
+        shard_of(0).await.execute(Command::Auth(command)).await.unwrap();
+    }
+
+    system.keyspaces[0].routes.push(Route::new("us/", 1));
+    cluster.apply(&system).await.unwrap();
+    let added = shard_of(1).await;
+    assert!(added.put("us/key", "value").await.is_err(), "the new route needs a login");
+    let repetition = added.execute(Command::Auth(add_user("ada")).by_node()).await.unwrap_err();
+    assert!(matches!(repetition, ClientError::Store(KvError::UserExists)), "{repetition}");
 }

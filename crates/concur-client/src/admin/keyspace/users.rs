@@ -11,14 +11,14 @@ use crate::admin::keyspace::shard_messages::join_namespaces;
 use crate::connection::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
-use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{Access, AuthCommand, Command, KvError, Permission, ROOT};
+use concur_kv::keyspace::{KeyspaceMap, Route};
+use concur_kv::{AuthCommand, AuthEntry, Command, KvError, Permission, ROOT, RouteUsers, RouteUsersPlan, is_all_keys};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{ExportUsersRequest, ExportUsersResponse, HashPasswordRequest, KeyPermission};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
-/// The start of a bcrypt hash. A new shard's `root` has a reference to the operator's password instead.
-const HASH_PREFIX: &[u8] = b"$2";
+const OPENING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of [`KeyspaceAdmin::change_auth`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,16 +35,6 @@ pub struct AuthChange {
 pub struct KeyspaceUsers {
     map: KeyspaceMap,
     shards: ShardResults<BTreeSet<AuthEntry>>,
-}
-
-/// One part of a shard's auth state. Entries sort in an order in which they can be added.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum AuthEntry {
-    Role(String),
-    Permission { role: String, key: Bytes, range_end: Bytes, read: bool, write: bool },
-    User { name: String, password_hash: Bytes, no_password: bool },
-    Grant { user: String, role: String },
-    Enabled,
 }
 
 impl KeyspaceAdmin {
@@ -84,7 +74,7 @@ impl KeyspaceAdmin {
     }
 
     /// Applies a change to every shard, and a permission to its route. Adding a user that only some shards have sets
-    /// its password in all.
+    /// its password in all. It follows a growth, and changes the old shards too while they exist.
     ///
     /// # Errors
     ///
@@ -97,19 +87,64 @@ impl KeyspaceAdmin {
                 "no route has this whole range: a permission is for keys of one route, or for all keys (--all-keys)",
             ));
         }
-        let calls = self.shards_of(range).map(|shard| (shard.clone(), self.execute(shard, vec![command.clone()]))).collect();
-        let results = run_all(calls).await;
-        let unchanged = Vec::from_iter(results.succeeded.iter().filter(|(_, it)| it.is_some()).map(|(shard, _)| shard.clone()));
-        let shard_count = results.succeeded.len();
-        if unchanged.len() == shard_count {
+        let (results, current) = self.execute_across_growths(command, range).await?;
+        let repeated = Vec::from_iter(results.succeeded.iter().filter(|(_, it)| it.is_some()).map(|(shard, _)| shard.clone()));
+        if repeated.len() == results.succeeded.len() {
             results.check()?;
             return Err(results.succeeded.into_values().flatten().next().map_or(self.no_route_error(), |it| ClientError::Store(it).into()));
         }
         if let AuthCommand::UserAdd { name, password, .. } = command.clone() {
             let change = vec![AuthCommand::UserChangePassword { name, password }];
-            run_all(unchanged.iter().map(|shard| (shard.clone(), self.execute(shard, change.clone()))).collect()).await.check()?;
+            run_all(repeated.iter().map(|shard| (shard.clone(), self.execute(shard, change.clone()))).collect()).await.check()?;
         }
-        results.check().map(|()| AuthChange { shard_count, unchanged })
+        results.check()?;
+
+        let listed = shards_of(current.map.routes(), range);
+        Ok(AuthChange { shard_count: listed.len(), unchanged: repeated.into_iter().filter(|shard| listed.contains(&shard)).collect() })
+    }
+
+    /// Executes a command in the parents and the children of any growth. Also returns the routes at its end.
+    ///
+    /// A child gets its parent's users when it opens, which is after the switch. So a change of a parent reaches its children unless
+    /// the routes show the switch afterwards. In that case the parents go first, because a recovered child may copy their users again.
+    async fn execute_across_growths(
+        &self,
+        command: &AuthCommand,
+        range: Option<(&Bytes, &Bytes)>,
+    ) -> Result<(ShardResults<Option<KvError>>, Self)> {
+        let mut results = ShardResults { succeeded: BTreeMap::new(), failed: BTreeMap::new() };
+        let mut keyspace = self.clone();
+        loop {
+            for routes in [&keyspace.former_routes, keyspace.map.routes()] {
+                let mut shards = shards_of(routes, range);
+                shards.retain(|shard| !results.succeeded.contains_key(*shard) && !results.failed.contains_key(*shard));
+                let calls = shards.into_iter().map(|shard| (shard.clone(), keyspace.execute_once_open(shard, command))).collect();
+                let ShardResults { succeeded, failed } = run_all(calls).await;
+                results.succeeded.extend(succeeded);
+                results.failed.extend(failed);
+            }
+
+            let context = "the change may be incomplete, because the keyspace's shards cannot be confirmed; repeat the command";
+            let current = self.admin.keyspace_admin(&self.name).await.map_err(|error| error.with_context(context))?;
+            if current.map.shards().eq(keyspace.map.shards()) {
+                // A parent may have been removed meanwhile.
+                results.failed.retain(|shard, _| current.all_shards_of(range).contains(&shard));
+                return Ok((results, current));
+            }
+            keyspace = current;
+        }
+    }
+
+    /// Waits for a child that is still closed. It refuses even a login.
+    async fn execute_once_open(&self, shard: &str, command: &AuthCommand) -> Result<Option<KvError>> {
+        let deadline = Instant::now() + self.admin.connector.timeout();
+        loop {
+            match self.execute(shard, vec![command.clone()]).await {
+                Err(error) if error.is_transient() && !self.former_routes.is_empty() && Instant::now() < deadline => {}
+                result => return result,
+            }
+            tokio::time::sleep(OPENING_POLL_INTERVAL).await;
+        }
     }
 
     /// Gives a new route the users, the roles and the permissions for all keys on which the other routes' shards agree, and enables
@@ -123,30 +158,18 @@ impl KeyspaceAdmin {
         let route = self.map.routes().iter().find(|route| route.prefix == prefix).ok_or_else(|| self.no_route_error())?;
         let mut users = self.users().await?;
         users.shards.check()?;
-        let (targets, sources): (Vec<_>, Vec<_>) = users.shards.succeeded.iter().partition(|(shard, _)| route.shards.contains(shard));
-        // A route that has users of its own may have revoked what the others still have.
-        // An interrupted copy may look the same, but has not enabled authentication, which is its last step.
-        let is_enabled = |(_, entries): &(_, &BTreeSet<AuthEntry>)| entries.contains(&AuthEntry::Enabled);
-        let is_unprotected = sources.iter().any(is_enabled) && !targets.iter().all(is_enabled);
-        let has_own_entry = |entry: &AuthEntry| matches!(entry, AuthEntry::Role(name) | AuthEntry::User { name, .. } if name != "root");
-        if !is_unprotected && targets.iter().all(|(_, entries)| *entries == targets[0].1 && entries.iter().any(has_own_entry)) {
-            users.differences().iter().for_each(|difference| self.admin.connector.warn(difference));
-            return Ok(());
-        }
-        let mut wanted = BTreeSet::from_iter(sources.iter().flat_map(|(_, entries)| entries.iter()));
-        if wanted.iter().any(|entry| entry.confined_key().is_some()) {
+
+        let other_routes = self.map.routes().iter().filter(|other| other.prefix != prefix);
+        let plan = RouteUsersPlan::new(&users.of_route(route), &Vec::from_iter(other_routes.map(|other| users.of_route(other))));
+        if plan.omits_permissions {
             let command = format!("concur role grant-permission --keyspace {}", self.name);
             self.admin.connector.note(&format!("only permissions for all keys extend to a new route; grant others with `{command}`"));
         }
-        wanted.retain(|entry| {
-            **entry == AuthEntry::Enabled || entry.confined_key().is_none() && sources.iter().all(|(_, entries)| entries.contains(entry))
-        });
-        let changes = targets.into_iter().map(|(shard, present)| (shard, missing_commands(&wanted, present)));
-        let calls = Vec::from_iter(changes.filter(|(_, it)| !it.is_empty()).map(|(shard, it)| (shard.clone(), self.execute(shard, it))));
-        let has_changes = !calls.is_empty();
-        run_all(calls).await.check()?;
-        if has_changes {
-            let names = Vec::from_iter(wanted.iter().filter_map(|entry| Some(entry.user_name()?.escape_debug().to_string())));
+
+        if !plan.commands.is_empty() {
+            let calls = plan.commands.iter().map(|(shard, commands)| (shard.clone(), self.execute(shard, commands.clone()))).collect();
+            run_all(calls).await.check()?;
+            let names = Vec::from_iter(plan.user_names.iter().map(|name| name.escape_debug().to_string()));
             self.admin.connector.note(&format!("the route has received the roles and users of the others: [{}]", names.join(", ")));
             users = self.users().await?;
         }
@@ -157,15 +180,15 @@ impl KeyspaceAdmin {
     /// The users and roles of every shard, or of those that would get this permission.
     pub(in crate::admin) async fn exports_for(&self, permission: Option<&Permission>) -> Result<Vec<ExportUsersResponse>> {
         let range = permission.map(|permission| (&permission.key, &permission.range_end)).filter(|(key, end)| !is_all_keys(key, end));
-        let exports = run_all(self.shards_of(range).map(|shard| (shard.clone(), self.export_of(shard.clone()))).collect()).await;
+        let exports =
+            run_all(self.all_shards_of(range).into_iter().map(|shard| (shard.clone(), self.export_of(shard.clone()))).collect()).await;
         exports.check()?;
         Ok(exports.succeeded.into_values().collect())
     }
 
-    /// The shards of a range's route, or else all.
-    fn shards_of(&self, range: Option<(&Bytes, &Bytes)>) -> std::vec::IntoIter<&String> {
-        let routes = self.map.routes().iter().filter(|route| range.is_none_or(|(key, _)| key.starts_with(&route.prefix)));
-        Vec::from_iter(routes.flat_map(|route| &route.shards)).into_iter()
+    /// Includes the parents of a growth.
+    fn all_shards_of(&self, range: Option<(&Bytes, &Bytes)>) -> Vec<&String> {
+        [shards_of(&self.former_routes, range), shards_of(self.map.routes(), range)].concat()
     }
 
     async fn export_users(&self, namespace: String) -> Result<BTreeSet<AuthEntry>> {
@@ -233,7 +256,8 @@ impl KeyspaceUsers {
             let shards =
                 routes.flat_map(|route| &route.shards).filter_map(|shard| Some((shard.as_str(), self.shards.succeeded.get(shard)?)));
             let (having, lacking): (Vec<_>, Vec<_>) = shards.partition(|(_, entries)| entries.contains(entry));
-            let namesake = entry.user_name().filter(|name| lacking.iter().all(|(_, entries)| password_of(*entries, name).is_some()));
+            let has_namesake = |entries: &BTreeSet<AuthEntry>| entries.iter().any(|other| other.user_name() == entry.user_name());
+            let namesake = entry.user_name().filter(|_| lacking.iter().all(|(_, entries)| has_namesake(entries)));
             let is_rare = having.len() <= lacking.len();
             let names = join_namespaces(if is_rare { &having } else { &lacking }.iter().map(|(shard, _)| *shard));
             match (entry, namesake) {
@@ -264,6 +288,11 @@ impl KeyspaceUsers {
         }
     }
 
+    fn of_route(&self, route: &Route) -> RouteUsers<'_> {
+        let shards = route.shards.iter().filter_map(|shard| self.shards.succeeded.get_key_value(shard));
+        shards.map(|(shard, entries)| (shard.as_str(), entries)).collect()
+    }
+
     fn select<T: PartialEq>(&self, convert: impl Fn(&AuthEntry) -> Option<T>) -> Vec<T> {
         let mut items = Vec::from_iter(BTreeSet::from_iter(self.shards.succeeded.values().flatten()).into_iter().filter_map(convert));
         items.dedup();
@@ -278,47 +307,10 @@ impl std::fmt::Debug for KeyspaceUsers {
     }
 }
 
-impl AuthEntry {
-    fn user_name(&self) -> Option<&String> {
-        if let Self::User { name, .. } = self { Some(name) } else { None }
-    }
-
-    /// The first key of a permission that belongs to one route.
-    fn confined_key(&self) -> Option<&Bytes> {
-        match self {
-            Self::Permission { key, range_end, .. } if !is_all_keys(key, range_end) => Some(key),
-            _ => None,
-        }
-    }
-
-    fn into_command(self) -> AuthCommand {
-        match self {
-            Self::Role(name) => AuthCommand::RoleAdd { name },
-            Self::Permission { role, key, range_end, read, write } => {
-                let access = match (read, write) {
-                    (true, true) => Access::ReadWrite,
-                    (false, true) => Access::Write,
-                    (_, false) => Access::Read,
-                };
-                AuthCommand::RoleGrantPermission { name: role, permission: Some(Permission { access, key, range_end }) }
-            }
-            Self::User { name, password_hash, no_password } => AuthCommand::UserAdd { name, password: password_hash, no_password },
-            Self::Grant { user, role } => AuthCommand::UserGrantRole { name: user, role },
-            Self::Enabled => AuthCommand::Enable,
-        }
-    }
-}
-
-impl std::fmt::Display for AuthEntry {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Role(name) => write!(f, "the role {}", name.escape_debug()),
-            Self::Permission { role, key, .. } => write!(f, "a permission of the role {} at {}", role.escape_debug(), key.escape_ascii()),
-            Self::User { name, .. } => write!(f, "the user {}", name.escape_debug()),
-            Self::Grant { user, role } => write!(f, "the role {} of the user {}", role.escape_debug(), user.escape_debug()),
-            Self::Enabled => f.write_str("authentication"),
-        }
-    }
+/// The shards of a range's route, or else all.
+fn shards_of<'a>(routes: &'a [Route], range: Option<(&Bytes, &Bytes)>) -> Vec<&'a String> {
+    let routes = routes.iter().filter(|route| range.is_none_or(|(key, _)| key.starts_with(&route.prefix)));
+    routes.flat_map(|route| &route.shards).collect()
 }
 
 fn to_entries(export: ExportUsersResponse) -> BTreeSet<AuthEntry> {
@@ -334,31 +326,6 @@ fn to_entries(export: ExportUsersResponse) -> BTreeSet<AuthEntry> {
         entries.insert(AuthEntry::User { name: user.name, password_hash: user.password_hash, no_password: user.certificate_only });
     }
     entries
-}
-
-fn password_of<'a>(entries: impl IntoIterator<Item = &'a AuthEntry>, user: &str) -> Option<&'a Bytes> {
-    entries.into_iter().find_map(|entry| match entry {
-        AuthEntry::User { name, password_hash, .. } if name == user => Some(password_hash),
-        _ => None,
-    })
-}
-
-/// The commands that give a shard the wanted entries.
-fn missing_commands(wanted: &BTreeSet<&AuthEntry>, present: &BTreeSet<AuthEntry>) -> Vec<AuthCommand> {
-    let commands = wanted.iter().filter(|entry| !present.contains(entry)).map(|entry| (*entry).clone().into_command());
-    Vec::from_iter(commands.filter_map(|command| match command {
-        AuthCommand::UserAdd { name, password, .. } if password_of(present, &name).is_some() => {
-            let is_reference = password_of(present, &name).is_some_and(|hash| !hash.is_empty() && !hash.starts_with(HASH_PREFIX));
-            is_reference.then_some(AuthCommand::UserChangePassword { name, password })
-        }
-        // The other shards disagree on this user's password.
-        AuthCommand::UserGrantRole { name, .. } if password_of(wanted.iter().copied(), &name).is_none() => None,
-        command => Some(command),
-    }))
-}
-
-fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
-    key == [0] && range_end == [0]
 }
 
 /// The range of a permission that belongs to one route.

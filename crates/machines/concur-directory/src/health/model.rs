@@ -16,6 +16,7 @@ mod reach;
 mod region_loss;
 mod reports;
 mod restores;
+mod route_users;
 #[cfg(test)]
 mod tests;
 
@@ -57,6 +58,8 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
     (status.namespaces, status.findings) = (assessed.namespaces, assessed.findings);
     status.findings.extend(directory.into_iter().flat_map(keyspaces::assess).map(Into::into));
     status.findings.extend(directory.into_iter().flat_map(erasures::assess).map(Into::into));
+    let routes_without_users = directory.map(|directory| route_users::assess(status, directory)).unwrap_or_default();
+    status.findings.extend(routes_without_users.into_iter().map(Into::into));
     status.findings.extend(restores);
 
     placement::drop_consequences(&mut unmet_needs, &status.findings);

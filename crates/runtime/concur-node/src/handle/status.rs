@@ -152,6 +152,10 @@ pub struct GroupStatus {
     /// Whether the state machine is of a kind that can require credentials.
     #[serde(skip)]
     pub can_have_users: bool,
+    /// Whether the store has a user or a role other than `root`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_own_users: bool,
     /// Describes the password hash of the store's `root`, if it has one.
     #[doc(hidden)]
     #[serde(skip)]
