@@ -110,8 +110,9 @@ pub(crate) fn backups_text(backups: &[Backup]) -> String {
 }
 
 /// The backups from before an erasure's purge that have not been removed.
-pub(crate) fn unreached_backups<'a>(history: &History, namespace: &'a NamespaceHistory, erasure: &ErasureReceipt) -> Vec<&'a Backup> {
-    let earlier = namespace.backups.iter().take(erasure.earlier_backup_count);
+pub(crate) fn unreached_backups<'a>(history: &'a History, namespace: &'a NamespaceHistory, erasure: &ErasureReceipt) -> Vec<&'a Backup> {
+    let own = namespace.backups.iter().take(erasure.earlier_backup_count);
+    let earlier = history.backups_of_ancestors(&namespace.name).into_iter().chain(own);
     earlier.filter(|backup| !history.removed_backups.contains_key(&backup.id)).collect()
 }
 

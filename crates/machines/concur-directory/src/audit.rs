@@ -12,6 +12,7 @@
 mod dates;
 #[cfg(feature = "audit-file")]
 mod file;
+mod growths;
 mod history;
 mod log;
 mod receipt;
@@ -137,9 +138,9 @@ pub enum AuditEvent {
         backup: u64,
         is_statement: bool,
     },
-    /// The namespace was restored from a backup of the namespace with this id. If they are shards of different routes,
-    /// `concur keyspace copy` has instead begun to copy that route to this one. With its own id, it has no other namespace's
-    /// keys. With `is_statement`, an operator says so, and may say otherwise later.
+    /// The namespace was restored from a backup of the namespace with this id. If they are shards of one keyspace, that is instead its
+    /// parent in a growth. If they are shards of two, `concur keyspace copy` has begun to copy that route to this one. With its own id, it
+    /// has no other namespace's keys. With `is_statement`, an operator says so, and may say otherwise later.
     NamespaceCopied {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         source: u64,

@@ -35,6 +35,8 @@ pub struct History {
     pub last_entry_ms: u64,
     /// When `concur keyspace copy` began to copy a route, by the [routes](super::route_copies::route_of_shard) of its target and its source.
     pub(super) route_copies_ms: BTreeMap<(String, String), u64>,
+    /// The parent of each shard that a growth has created, by name.
+    pub(super) parents: BTreeMap<String, String>,
     /// The time of the last entry before each of `gaps_ms`.
     pub(super) gap_starts_ms: Vec<u64>,
     /// Whether it is a tenant's part of a log, which omits other namespaces that may have the tenant's keys.
@@ -346,10 +348,12 @@ impl History {
         }
     }
 
-    /// The nodes whose disks left the cluster with a copy of one of a namespace's predecessors.
+    /// The nodes whose disks left the cluster with a copy of one of a namespace's predecessors or ancestors.
     fn lost_former_disks(&self, id: u64) -> Vec<String> {
-        let predecessors = self.namespaces.get(&id).into_iter().flat_map(|namespace| &namespace.predecessors);
-        let copies = predecessors.filter_map(|id| self.namespaces.get(id)).flat_map(|former| &former.stays);
+        let Some(namespace) = self.namespaces.get(&id) else { return Vec::new() };
+        let predecessors = namespace.predecessors.iter().filter_map(|id| self.namespaces.get(id));
+        let ancestors = self.ancestor_groups(&namespace.name).map(|(_, ancestor)| ancestor);
+        let copies = predecessors.chain(ancestors).flat_map(|former| &former.stays);
         copies.filter(|copy| copy.state == CopyState::Lost).map(|copy| copy.node.clone()).collect()
     }
 }

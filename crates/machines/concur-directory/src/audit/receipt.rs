@@ -10,6 +10,9 @@ impl History {
         match copy.kind {
             CopyKind::History => "readable at past revisions until the purge".into(),
             CopyKind::Node => "has not scrubbed its files yet".into(),
+            CopyKind::FormerCopy if self.parents.values().any(|parent| *parent == copy.namespace) => {
+                "has a shard from before a growth, and deletes it once all new shards have opened".into()
+            }
             CopyKind::FormerCopy => "has a copy of a replaced or removed namespace; see `concur namespace release`".into(),
             CopyKind::LostDisk => "its disk left the cluster without a scrub".into(),
             CopyKind::RestoredCopy if self.revivals.contains_key(&copy.name) => {

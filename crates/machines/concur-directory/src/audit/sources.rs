@@ -64,9 +64,9 @@ impl History {
         sources
     }
 
-    /// Applies the record of a restore or a keyspace's copy.
+    /// Applies the record of a restore, a growth or a keyspace's copy.
     pub(super) fn record_copy(&mut self, id: u64, source: u64, time_ms: u64, operator: &str) {
-        if self.record_route_copy(id, source, time_ms, operator) {
+        if self.record_growth(id, source) || self.record_route_copy(id, source, time_ms, operator) {
             return;
         }
 
@@ -146,6 +146,7 @@ impl History {
 
             for (&other_id, other) in &self.namespaces {
                 let is_relative = other.name == namespace.name
+                    || self.is_linked_by_growth(&namespace.name, &other.name)
                     || is_source_of(id, other)
                     || is_source_of(other_id, namespace)
                     || route_of_shard(&other.name).is_some_and(|route| routes.contains(route));

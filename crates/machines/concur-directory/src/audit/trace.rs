@@ -86,7 +86,7 @@ pub enum CopyKind {
     History,
     /// A node that has not scrubbed its files.
     Node,
-    /// A node's copy from before a recovery or a restore, until it is released.
+    /// A node's copy from before a recovery or a restore, until it is released, or from before a growth, until it is scrubbed.
     FormerCopy,
     /// A disk that left the cluster without a scrub.
     LostDisk,
@@ -162,6 +162,30 @@ impl ErasureTrace {
 
             self.add_receipt(history, erased, 0);
             self.add_log_start(history, erased.namespace);
+            self.add_growths(history, erased);
+        }
+    }
+
+    /// Adds the shards from which an erased one has grown, with their backups and copies, and the children of its cancelled growths.
+    fn add_growths(&mut self, history: &History, erased: &GroupReceipt<'_>) {
+        let receipt = erased.receipt;
+        for (group, namespace) in history.ancestor_groups(&erased.namespace.name) {
+            // A later restore of an ancestor is followed as a revival.
+            let revival = history.revival(&namespace.name, receipt.id);
+            if revival.is_some_and(|revival| revival.time_ms <= namespace.added_ms) {
+                continue;
+            }
+
+            let ancestor = GroupReceipt { group, namespace, receipt };
+            self.add_holders(namespace);
+            self.add_backups_in(history, namespace, ..);
+            self.add_backups_of_sources(history, &ancestor, 0);
+            self.add_restored_copies(history, &ancestor, 0);
+            self.add_log_start(history, namespace);
+        }
+
+        for child in history.cancelled_children(erased.namespace).filter(|child| child.added_ms <= receipt.time_ms) {
+            self.add_holders(child);
         }
     }
 
@@ -169,7 +193,9 @@ impl ErasureTrace {
     fn add_keyspace_copies(&mut self, history: &History, id: u64, receipts: &[GroupReceipt<'_>]) {
         let mut routes = BTreeSet::new();
         for erased in receipts {
-            routes.extend(history.routes_sharing_keys(&erased.namespace.name, erased.receipt.time_ms));
+            for shard in history.ancestors_of(&erased.namespace.name).chain([&erased.namespace.name]) {
+                routes.extend(history.routes_sharing_keys(shard, erased.receipt.time_ms));
+            }
         }
         // The application may have erased the keys there too, under the same receipt.
         for route in self.namespaces.iter().filter_map(|name| route_of_shard(name)) {
@@ -565,7 +591,7 @@ impl ErasureTrace {
 }
 
 impl History {
-    fn groups(&self) -> impl Iterator<Item = (GroupId, &NamespaceHistory)> {
+    pub(super) fn groups(&self) -> impl Iterator<Item = (GroupId, &NamespaceHistory)> {
         self.namespaces.iter().map(|(&id, namespace)| (GroupId(id), namespace))
     }
 

@@ -49,6 +49,7 @@ impl History {
         }
 
         self.add_receipts_of_copies(&mut undone, state, &own_receipts);
+        self.add_receipts_across_growths(&mut undone, state);
         self.add_uncompared_receipts(&mut undone, state);
 
         // The snapshot may have been saved between an earlier restore and the repetition of its erasures.
@@ -118,6 +119,15 @@ impl History {
                     let revision = state.revision.filter(|_| is_earlier).unwrap_or(0);
                     undone.add(receipt.id, UndoneErasure { revision, is_history_only: receipt.is_history_only });
                 }
+            }
+        }
+    }
+
+    /// Adds the later erasures in the shards that have had a snapshot's keys since a growth, or since the restore of an ancestor.
+    fn add_receipts_across_growths(&self, undone: &mut UndoneErasures, state: &SavedState<'_>) {
+        for namespace in self.namespaces.values().filter(|namespace| self.is_linked_by_growth(&namespace.name, state.name)) {
+            for receipt in namespace.erasures.iter().filter(|receipt| state.time_ms <= receipt.time_ms) {
+                self.add_receipt(undone, namespace, receipt, state.revision.unwrap_or(0));
             }
         }
     }

@@ -3,13 +3,16 @@
 //! A scrub copies a node's whole state, so it runs only when it is due. A deleted copy is *unscrubbed* until its node has scrubbed. That is
 //! due if the namespace has a rule or was removed, or if the node is leaving. An [`Erasure`] of keys makes every holder and every node with
 //! such a copy scrub. One scrub serves all orders that a node has, and an order stays until it is confirmed, so a crash only repeats it.
+//! So do the holders of the shards from which the namespace has [grown](crate::Growth), once they have deleted those.
 //! The order of a [purge](crate::erasure::purge) makes a node scrub only at its time.
 //!
 //! Each order carries the directory's version at which it was given, and a confirmation the version at which its scrub began. An order
 //! that is renewed during a scrub therefore stays.
 
 use crate::audit::{AuditEvent, Author, HolderCause};
-use crate::{Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, UnscrubbedCopy};
+use crate::{
+    Command, Directory, DirectoryError, Erasure, LocalNode, Node, NodeState, Operation, RegionRule, UnscrubbedCopy, keyspace_of_shard,
+};
 use concur_base::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
@@ -32,8 +35,10 @@ impl Directory {
             Some(group) => group.configuration.epoch > erasure.epoch,
             None => self.namespaces.get(&erasure.group).is_none_or(|namespace| !namespace.holders.contains_key(name)),
         };
-        let has_former_copy =
-            |erasure: &Erasure| self.former_groups(&erasure.namespace).any(|(_, former)| former.holders.contains_key(name));
+        let has_former_copy = |erasure: &Erasure| {
+            self.former_groups(&erasure.namespace).any(|(_, former)| former.holders.contains_key(name))
+                || self.holds_any(name, &self.ancestor_names(&erasure.namespace))
+        };
         let ready = self
             .erasures
             .iter()
@@ -80,10 +85,13 @@ impl Directory {
         if namespace.first_configuration.as_ref().is_some_and(|first| epoch < first.history) {
             self.successions.undone_erasures.insert(id);
         }
+        let ancestors = self.ancestor_names(&namespace.name);
         let has_data = |(name, node): &(&String, &Node)| {
             namespace.holders.contains_key(*name)
                 || node.unscrubbed_copies.contains_key(&group)
                 || self.has_former_data(name, &namespace.name)
+                || self.holds_any(name, &ancestors)
+                || node.unscrubbed_copies.values().any(|copy| ancestors.contains(&copy.namespace))
         };
         let (name, nodes): (_, Vec<String>) =
             (namespace.name.clone(), self.nodes.iter().filter(has_data).map(|(name, _)| name.clone()).collect());
@@ -91,6 +99,18 @@ impl Directory {
         self.erasures.insert(id, Erasure { group, namespace: name, epoch, awaited: BTreeMap::new() });
         nodes.iter().for_each(|node| self.order_scrub(id, node, author));
         Ok(())
+    }
+
+    /// The shards from which a shard has grown. They have its keys until they are removed and scrubbed.
+    fn ancestor_names(&self, shard: &str) -> Vec<String> {
+        let Some((keyspace, (route, index))) = keyspace_of_shard(shard).zip(self.route_of(shard)) else { return Vec::new() };
+        let ancestors = self.earlier_routes(keyspace, &route.prefix).iter().take_while(|earlier| earlier.id != route.id);
+        ancestors.map(|earlier| earlier.shard_name(keyspace, index % earlier.shard_count)).collect()
+    }
+
+    /// Whether a node holds a group with one of these names.
+    fn holds_any(&self, node: &str, names: &[String]) -> bool {
+        !names.is_empty() && self.namespaces.values().any(|group| group.holders.contains_key(node) && names.contains(&group.name))
     }
 
     /// Makes a new holder scrub too, if it may get its copy in an epoch that still has erased keys. A replica takes no state from an epoch
