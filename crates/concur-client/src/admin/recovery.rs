@@ -12,8 +12,8 @@ use super::placement::reconfiguration::{Reconfiguration, ReconfigureOptions};
 use crate::admin::recovery::survey::Observation;
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{
-    ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RequestInternals, RestoreGap, RestoreGapKind,
-    Survival, UnknownErasures,
+    ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, GrowthStage, History, Placement, RequestInternals, RestoreGap,
+    RestoreGapKind, Survival, UnknownErasures,
 };
 use concur_proto::concur::txn::v1::Part as PreparedPart;
 use concur_proto::concur::txn::v1::part::State as PartState;
@@ -57,6 +57,7 @@ impl Admin {
                  recovered cluster is open to all clients until you repeat it",
             );
         }
+        self.warn_of_ended_growths(&plan, &survey.view);
         Ok(plan)
     }
 
@@ -120,6 +121,20 @@ impl Admin {
             unresolved.extend(parts.into_iter().map(|part| (namespace.name.clone(), part)));
         }
         Ok(unresolved)
+    }
+
+    fn warn_of_ended_growths(&self, plan: &RecoveryPlan, view: &ClusterView) {
+        let is_lost = |name: &String| plan.namespaces.iter().any(|it| it.name == *name && it.action == NamespaceAction::Recover);
+        for keyspace in &view.keyspaces {
+            let mut growths = keyspace.routes.iter().filter_map(|route| route.growth.as_ref());
+            if growths.any(|growth| growth.stage == GrowthStage::Copying && growth.parents.iter().any(is_lost)) {
+                self.connector.warn(&format!(
+                    "the recovery cancels the growth of {}. If the directory has been recovered too, it finishes the growth instead, and \
+                     the keys are unavailable until they are copied",
+                    keyspace.name
+                ));
+            }
+        }
     }
 
     /// Lists the erasures that the plan may undo. The directory records them itself, with the order of each recovery.

@@ -4,19 +4,21 @@
 //! A plan assumes that the *silent* nodes are lost, which only an operator can know. It follows from the present state alone, so a new
 //! plan continues an interrupted one. `survey` judges the quorums, and `lost_nodes` decides what becomes of the silent nodes.
 //!
-//! `directory` replaces a directory that has lost its quorum, and `succession` replaces a namespace. `admin/recovery` in `concur-client`
-//! carries out a plan.
+//! `directory` replaces a directory that has lost its quorum, and `succession` replaces a namespace. `growth` has the rules for the
+//! shards of a growing route. `admin/recovery` in `concur-client` carries out a plan.
 
 pub(crate) mod directory;
+mod growth;
 mod lost_nodes;
 mod plan;
 pub(crate) mod succession;
 mod survey;
 
+pub use growth::GrowthRole;
 pub use plan::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};
 pub use survey::{NodeReport, QuorumState, RecoverySurvey, ReplicaReport};
 
-use crate::{DIRECTORY_NAME, NamespaceView, SuccessionView};
+use crate::{DIRECTORY_NAME, GrowthStage, GrowthView, NamespaceView, SuccessionView};
 
 /// The gRPC metadata with which a starting node says that it may have data, so that it does not count as silent.
 pub const OPENING_DATA_KEY: &str = "concur-opening-data";
@@ -33,8 +35,10 @@ pub fn plan_recovery(survey: &RecoverySurvey) -> RecoveryPlan {
     }
 
     // An open cluster accepts no other request until its primary namespace serves.
-    let mut namespaces = Vec::from_iter(survey.live_namespaces());
-    namespaces.sort_by_key(|namespace| !namespace.is_primary);
+    // A parent's recovery may cancel its growth, which removes the children without a quorum of theirs. So the parents come last.
+    let is_cancelled = |name: &str| growth_of_child(survey, name).is_some_and(|growth| growth.stage == GrowthStage::Cancelling);
+    let mut namespaces = Vec::from_iter(survey.live_namespaces().filter(|namespace| !is_cancelled(&namespace.name)));
+    namespaces.sort_by_key(|namespace| (!namespace.is_primary, growths(survey).any(|growth| growth.parents.contains(&namespace.name))));
     let mut is_blocked = false;
     for namespace in namespaces {
         let (recovery, step) = plan_namespace(survey, namespace);
@@ -108,6 +112,9 @@ fn plan_namespace(survey: &RecoverySurvey, namespace: &NamespaceView) -> (Namesp
     }
 
     let Some(survivor) = &recovery.survivor else {
+        if growth_of_child(survey, &name).is_some() {
+            return (recovery, Some(RecoveryStep::RecoverNamespace { name, id: namespace.id, epoch: namespace.epoch, source: None }));
+        }
         return (NamespaceRecovery { action: NamespaceAction::Restore, ..recovery }, None);
     };
     if namespace.is_primary && !survey.view.has_directory {
@@ -121,6 +128,15 @@ fn plan_namespace(survey: &RecoverySurvey, namespace: &NamespaceView) -> (Namesp
     let source = (!is_member && (best.is_some() || has_learner)).then(|| survivor.clone());
     let step = RecoveryStep::RecoverNamespace { name, id: namespace.id, epoch: namespace.epoch, source };
     (recovery, Some(step))
+}
+
+fn growths(survey: &RecoverySurvey) -> impl Iterator<Item = &GrowthView> {
+    survey.view.keyspaces.iter().flat_map(|keyspace| &keyspace.routes).filter_map(|route| route.growth.as_ref())
+}
+
+/// The growth in which a shard can still get its keys from its parent.
+fn growth_of_child<'a>(survey: &'a RecoverySurvey, name: &str) -> Option<&'a GrowthView> {
+    growths(survey).find(|growth| growth.children.iter().any(|child| child == name))
 }
 
 /// The recoveries and restores that are under way. A recovery of the directory drops them.

@@ -6,11 +6,15 @@
 //! A saved lock stays taken until its lease ends, because its holder may still be working. But it may also have been released since, so its
 //! keys get new revisions, and no earlier guard succeeds.
 //!
+//! A successor is no parent in a growth, unless its [role](crate::SuccessorRole) makes it one again.
+//!
 //! Members that are restored offline must write equal states, so they raise the revision by a fixed gap. That would repeat the revisions of
 //! an earlier restore from the same backup. Such a store therefore also skips to the number of its history, on which its members agree
 //! before they apply a command.
 
 use crate::auth::AUTH_PREFIX;
+use crate::cross_txn::state::GROWTH_STATE_KEY;
+use crate::keyspace::growth::GrowthState;
 use crate::lock::is_lock_key;
 use crate::record::{COUNTER_MAX, RecordView};
 use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX, state_key};
@@ -23,7 +27,7 @@ use concur_base::{Corrupt, Epoch, Wire};
 pub const OFFLINE_REVISION_GAP: u64 = 1_000_000_000;
 
 /// Takes an entry of a stored state, and returns whether to continue.
-type EntryVisitor<'a> = dyn FnMut(Bytes, Bytes) -> Result<bool, Corrupt> + 'a;
+pub(crate) type EntryVisitor<'a> = dyn FnMut(Bytes, Bytes) -> Result<bool, Corrupt> + 'a;
 
 /// Passes a successor's entries to `emit`, unless it `requires_auth` and has none; returns whether it did. Each call of `scan` visits the
 /// original entries in key order. `raise` maps a revision to the one that replaces it.
@@ -40,9 +44,12 @@ pub fn write_successor_state(
 ) -> Result<bool, Corrupt> {
     let raise = |revision: Revision| Revision(raise(revision.0 as u64).min(COUNTER_MAX as u64) as i64);
     let (mut summary, mut is_auth_enabled, mut auth_revision) = (None, false, 0);
+    let mut growth_entry = None;
     scan(&mut |key, value| {
         if key[..] == [SUMMARY_KEY] {
             summary = Some(StoreSummary::from_bytes(&value)?);
+        } else if key[..] == *GROWTH_STATE_KEY {
+            growth_entry = without_parent(&value)?;
         } else if key.first() == Some(&AUTH_PREFIX)
             && let PortableAuth::Summary { enabled, revision } = PortableAuth::decode(&key, &value)?
         {
@@ -67,6 +74,7 @@ pub fn write_successor_state(
     scan(&mut |key, value| {
         let value = match (&bump, &key[..]) {
             _ if raised_auth_key.as_ref() == Some(&key) => None,
+            _ if key[..] == *GROWTH_STATE_KEY => growth_entry.clone(),
             (Some(bump), [SUMMARY_KEY]) => bump.rewrite(&key, summary.to_bytes())?,
             (Some(bump), [RECORD_PREFIX, ..]) => {
                 let Some(value) = bump.rewrite(&key, value)? else { return Ok(true) };
@@ -121,6 +129,9 @@ pub fn write_state_with_history(
 ) -> Result<(), Corrupt> {
     let mut is_store = false;
     scan(&mut |key, value| {
+        if key[..] == *GROWTH_STATE_KEY {
+            return without_parent(&value)?.map_or(Ok(true), |value| emit(key, value));
+        }
         if key[..] != [SUMMARY_KEY] {
             return emit(key, value);
         }
@@ -131,6 +142,18 @@ pub fn write_state_with_history(
         emit(key, summary.to_bytes())
     })?;
     if is_store { Ok(()) } else { Err(foreign_state_error()) }
+}
+
+/// The entry of a store's role in growths, without its `Begin` and its seal; `None` if nothing is left of it.
+fn without_parent(entry: &Bytes) -> Result<Option<Bytes>, Corrupt> {
+    let state = GrowthState::from_bytes(entry)?.without_parent();
+    if state.status().phase.is_closed() {
+        return Err(Corrupt::new(
+            "the copy has only a part of the shard's keys, because it precedes the end of its route's growth. Withdraw the order with \
+             `concur namespace cancel`, and use a backup with `concur restore`",
+        ));
+    }
+    Ok((state != GrowthState::default()).then(|| state.to_bytes()))
 }
 
 /// A successor may have less history or a larger quota. If it is still full, it raises the alarm again.

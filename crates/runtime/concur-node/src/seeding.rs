@@ -10,6 +10,7 @@ use crate::groups::launcher::GroupLauncher;
 use crate::kind::{EntryScan, EntryVisitor, SealedCopy};
 use bytes::Bytes;
 use concur_base::{Corrupt, GroupId, StoredState};
+use concur_directory::recovery::GrowthRole;
 use concur_directory::{CopyPosition, Seed};
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, epoch_start_entries, is_replica_key, machine_key, read_replica_entries, stored_key};
@@ -182,6 +183,7 @@ impl Seeder {
             };
             let scan = |visit: &mut EntryVisitor<'_>| match &copy {
                 Some(copy) => scan_copy(copy, visit),
+                None if seed.growth == Some(GrowthRole::LostChild) => Ok(()),
                 None => scan_snapshot(&self.upload_path(id), "cannot read the uploaded snapshot", visit),
             };
             let source = |write: &mut EntryWriter<'_>| -> Result<(), SeedError> {

@@ -18,6 +18,13 @@ pub(super) fn check_routes(merged: &MergedBackup<'_>, view: &ClusterView) -> Res
     for (_, entry) in merged.snapshots() {
         let keyspace = keyspace_of_shard(&entry.name).and_then(|name| view.keyspace(name));
         let Some((keyspace, (prefix, _))) = keyspace.zip(entry.route.as_ref()) else { continue };
+        // The new shards of a growth may still need the keys of a parent that has lost its quorum.
+        let mut growths = keyspace.routes.iter().filter_map(|route| route.growth.as_ref());
+        let has_outage = view.namespace(&entry.name).is_some_and(|shard| shard.outage.is_some());
+        if has_outage && growths.any(|growth| growth.parents.contains(&entry.name)) {
+            continue;
+        }
+
         let mut overlapping = keyspace.routes.iter().filter(|route| route.prefix.starts_with(prefix) || prefix.starts_with(&route.prefix));
         if let Some(route) = overlapping.find(|route| route.is_removing || !route.shards.contains(&entry.name)) {
             let (name, prefix) = (&keyspace.name, route.prefix.escape_ascii());

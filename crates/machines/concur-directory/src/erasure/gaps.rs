@@ -24,13 +24,13 @@ impl Directory {
             }
             _ => return command,
         };
-        let SeedSource::Copy { group, node, .. } = &succession.source else { return command };
-
-        let sources = match node {
-            Some(node) => vec![node.clone()],
-            None => Vec::from_iter(succession.awaited.iter().cloned()),
+        let (group, sources) = match (&succession.source, succession.predecessor) {
+            (SeedSource::Copy { group, node: Some(node), .. }, _) => (*group, vec![node.clone()]),
+            (SeedSource::Copy { group, node: None, .. }, _) => (*group, Vec::from_iter(succession.awaited.iter().cloned())),
+            (SeedSource::Parent { .. }, Some(predecessor)) => (predecessor, Vec::new()),
+            _ => return command,
         };
-        let erasures = History::replay(self.audit.entries_from(0)).undone_by_recovery(*group, &sources, None);
+        let erasures = History::replay(self.audit.entries_from(0)).undone_by_recovery(group, &sources, None);
         if erasures.is_empty() {
             return command;
         }
@@ -39,6 +39,11 @@ impl Directory {
 
     /// Adds to a namespace's gap. The receipts of an earlier restore stay open.
     pub(crate) fn add_undone_erasures(&mut self, namespace: &str, added: UndoneErasures, author: &Author) {
+        // A parent's gap ends with its removal, but its children keep the keys.
+        for child in self.importing_children(namespace) {
+            self.add_undone_erasures(&child, added.clone(), author);
+        }
+
         let mut gap = self.take_erasure_gap(namespace).unwrap_or_default();
         gap.is_accepted = false;
         let mut events = Vec::new();

@@ -1,7 +1,7 @@
 //! [`RecoveryPlan`] is what an operator reads and confirms.
 
 use super::survey::QuorumState;
-use crate::{ClusterView, DirectoryRequest, NamespaceUpdate, NamespaceView, Placement, RequestInternals};
+use crate::{ClusterView, DirectoryRequest, NamespaceState, NamespaceUpdate, NamespaceView, Placement, RequestInternals};
 use concur_base::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -56,7 +56,7 @@ pub enum NamespaceAction {
     Keep,
     /// Its running voters could form a quorum.
     Wait,
-    /// It continues from a survivor's copy.
+    /// It continues from a survivor's copy. The new shard of a growing route needs none, because its parent has its keys.
     Recover,
     /// The same, but the survivor must be stopped, because the cluster has no directory.
     RecoverOffline,
@@ -216,7 +216,11 @@ impl RecoveryStep {
                 Some(if planned.namespace(name)?.outage.is_some() { request } else { request.ignore_quorum() })
             }
             Self::WithdrawOrder { name, id } => (view.succession(name)?.id == *id).then(|| DirectoryRequest::cancel_namespace_change(name)),
-            Self::PlaceNamespace { name, update, .. } => Some(DirectoryRequest::update_namespace(name, (**update).clone()).reviewed()),
+            Self::PlaceNamespace { name, update, .. } => {
+                // An earlier step may have cancelled a growth, and so removed its children.
+                view.namespace(name).filter(|it| !matches!(it.state, NamespaceState::Erasing | NamespaceState::Abandoned))?;
+                Some(DirectoryRequest::update_namespace(name, (**update).clone()).reviewed())
+            }
             Self::RebuildNode { node } => is_unreachable(node).then(|| DirectoryRequest::rebuild_node(node)),
             Self::RemoveNode { node } => is_unreachable(node).then(|| DirectoryRequest::remove_node(node, true).reviewed()),
             Self::RecoverDirectory | Self::SwitchDirectory { .. } | Self::ResumeDirectory | Self::AwaitOrder { .. } => None,

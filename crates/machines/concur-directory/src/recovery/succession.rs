@@ -38,9 +38,13 @@ impl Succession {
     /// The node that has, or is about to have, the successor's data.
     pub(crate) fn seed_node(&self) -> Option<&String> {
         match &self.source {
-            SeedSource::Upload { node } => Some(node),
+            SeedSource::Upload { node } | SeedSource::Parent { node } => Some(node),
             SeedSource::Copy { .. } => Some(&self.seed.as_ref()?.configuration.members.first()?.name),
         }
+    }
+
+    fn is_recovery(&self) -> bool {
+        !matches!(self.source, SeedSource::Upload { .. })
     }
 
     fn copied_group(&self) -> Option<GroupId> {
@@ -204,6 +208,7 @@ impl Directory {
         if self.succession(&succession.name).is_some() || !self.has_predecessor(&succession) {
             return Err(Conflict);
         }
+        self.decide_growth(&succession.name);
         self.successions.pending.insert(id, Succession { operator: author.operator.clone(), ..succession });
         Ok(())
     }
@@ -212,6 +217,7 @@ impl Directory {
         let succession = self.successions.pending.get(&id).filter(|succession| self.has_predecessor(succession)).ok_or(Conflict)?;
         let seed = succession.seed.clone().filter(|seed| self.has_seed_disk(seed)).ok_or(Conflict)?;
         let copied_epoch = succession.seed_node().and_then(|node| succession.positions.get(node)).map(|position| position.epoch);
+        let is_recovery = succession.is_recovery();
         let Succession { name, predecessor, mut voters, is_per_key, mut spec, initial_commands, operator, .. } = succession.clone();
         let (before, author) = (self.audited_state(None), &Author { time_ms: author.time_ms, operator });
         for names in spec.observers.iter_mut().chain([&mut voters]) {
@@ -238,7 +244,7 @@ impl Directory {
         if let Some(GroupId(predecessor)) = predecessor {
             self.record(author, id, &name, AuditEvent::NamespaceReplaced { predecessor });
         }
-        if seed.copy.is_some() {
+        if is_recovery {
             self.record(author, id, &name, AuditEvent::NamespaceRecovered);
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespa
 use bytes::Bytes;
 use concur_base::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, Remedy, ReplicaId, StateMachine, Strategy};
 use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
-use concur_kv::{Kv, Revision, write_offline_successor_state};
+use concur_kv::{Kv, Revision, is_entry_of_growth, write_offline_successor_state};
 use concur_kv_service::{RootState, replace_root_reference};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
@@ -164,6 +164,7 @@ fn recover_groups(
     // The replay gives this node all voting weight, so only these configurations have the real quorums.
     let mut stored_configurations = BTreeMap::new();
     let mut revisions = BTreeMap::new();
+    let mut has_growth = false;
     let (mut has_operator, mut referring_namespaces, mut warnings) = (false, Vec::new(), Vec::new());
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
@@ -182,6 +183,7 @@ fn recover_groups(
                 for (key, value) in &replayed.entries {
                     if let Some(key) = machine_key(key) {
                         root.observe(&key, value);
+                        has_growth |= replayed.is_store && is_entry_of_growth(&key, value);
                     }
                 }
                 has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
@@ -202,6 +204,12 @@ fn recover_groups(
     let is_only_node = dropped_groups.is_empty() && kept_groups.values().chain(&directory).all(|group| is_sole_voter(group, name));
     if skip_if_sole_voter && is_only_node && !is_interrupted {
         return Ok(RecoveryReport::default());
+    }
+    // Without the directory, both routes would claim the same keys.
+    if has_growth {
+        let reason = "a keyspace is growing, or still has its old shards, and only the directory can finish that. Start this node, and \
+                      run `concur recover` without --force-new-cluster";
+        return Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into());
     }
     let mut gaps = node.find_gaps(&stored_configurations);
     gaps.extend(node.find_undone_erasures(&revisions, options.audit_log.as_deref())?);

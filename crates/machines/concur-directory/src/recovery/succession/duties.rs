@@ -5,6 +5,7 @@
 
 use super::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep};
 use crate::commands::FINAL_EPOCH;
+use crate::recovery::growth::GrowthRole;
 use crate::{Command, Directory, Holder, HostingState, JobId, LocalNode, Namespace, Node, Operation, local_reads_wait};
 use concur_base::{Epoch, GroupId};
 use concur_peers::{Configuration, LOCAL_READS_MS_MAX, Member, clock_epoch};
@@ -83,7 +84,7 @@ impl Directory {
         let committed = |copy: &CopyPosition| if copy.committed == Default::default() { (copy.epoch, 0) } else { copy.committed };
         let rank = |copy: &CopyPosition| (copy.is_sound, is_complete(copy), committed(copy), copy.clone());
         let name = match source {
-            SeedSource::Upload { node } => node,
+            SeedSource::Upload { node } | SeedSource::Parent { node } => node,
             SeedSource::Copy { .. } => {
                 positions.iter().max_by_key(|(node, position)| (rank(position), succession.voters.contains(*node)))?.0
             }
@@ -119,6 +120,7 @@ impl Directory {
             revision_min,
             auth_revision_min: mirrored.filter(|version| version.revision > 0).map_or(0, |version| version.revision + REVISION_GAP),
             requires_auth: is_protected && matches!(source, SeedSource::Copy { accepts_open: false, .. }),
+            growth: None,
         })
     }
 }
@@ -150,7 +152,9 @@ impl Succession {
         let seed = self.seed.as_ref().filter(names_this_disk)?;
         Some(match seed.copy.is_none_or(|group| hosting.is_sealed(group)) {
             true => {
-                let mut operations = vec![Operation::Seed(id, Box::new(seed.clone()))];
+                let is_lost = matches!(self.source, SeedSource::Parent { .. });
+                let growth = if is_lost { Some(GrowthRole::LostChild) } else { directory.growth_role(&self.name) };
+                let mut operations = vec![Operation::Seed(id, Box::new(Seed { growth, ..seed.clone() }))];
                 // A member that is cut off may have renewed its lease until the last seal, which precedes the order to seed. The
                 // successor must not acknowledge a write while that member still serves strong reads.
                 if self.predecessor.is_some_and(|predecessor| directory.may_have_read_leases(predecessor)) {

@@ -26,7 +26,7 @@ pub struct SuccessionView {
 
 impl Succession {
     pub(crate) fn participle(&self) -> &'static str {
-        if self.copied_group().is_some() { "recovered" } else { "restored" }
+        if self.is_recovery() { "recovered" } else { "restored" }
     }
 }
 
@@ -76,7 +76,13 @@ impl Directory {
                 warnings.push(format!("the copy precedes an earlier recovery or restore of {name}, so all writes since then are lost"))
             }
             SeedSource::Copy { .. } => warnings.push("acknowledged writes that the chosen copy lacks are lost".into()),
+            SeedSource::Parent { .. } => {
+                warnings.push("no copy survives, so it gets its keys from the shard that it replaces, and later writes are lost".into())
+            }
             SeedSource::Upload { .. } => {}
+        }
+        if self.growth_of(name).is_some() && self.growth_role(name).is_none() {
+            warnings.push("the growth of its route is cancelled; `concur apply` begins it again".into());
         }
         if matches!(succession.source, SeedSource::Copy { accepts_open: true, .. }) {
             warnings.push(format!("if the chosen copy precedes `auth enable`, {name} will be open to all"));

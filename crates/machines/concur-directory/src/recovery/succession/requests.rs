@@ -3,6 +3,7 @@
 use super::{RestoreRequest, SeedSource, Succession};
 use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_voters;
+use crate::recovery::growth::GrowthRole;
 use crate::{
     AdminRequest, Availability, Command, Directory, DirectoryError, Environment, HISTORY_MS_MAX, Holder, Lifecycle, Namespace,
     NamespaceSpec, NodeState, Placement, Survival,
@@ -25,8 +26,7 @@ impl Directory {
     pub fn restore_nodes(&self, request: &RestoreRequest, environment: &Environment) -> Result<BTreeSet<String>, DirectoryError> {
         let voters = self.plan_restore(request, environment)?.voters;
         let nodes: BTreeSet<String> = voters.into_iter().filter(|node| self.is_running(node, &environment.availability)).collect();
-        let error = || Impossible(format!("no node that may hold `{}` is reachable; add one in an allowed region", request.name).into());
-        Some(nodes).filter(|nodes| !nodes.is_empty()).ok_or_else(error)
+        Some(nodes).filter(|nodes| !nodes.is_empty()).ok_or_else(|| no_node_error(&request.name))
     }
 
     /// The reachable nodes that may have a copy of a namespace. A namespace that has not started has none.
@@ -69,8 +69,10 @@ impl Directory {
         wall_ms: u64,
         environment: &Environment,
     ) -> Result<Option<Command>, DirectoryError> {
-        let is_same_order = |pending: &Succession| {
-            pending.copied_group().is_some_and(|group| pending.source == SeedSource::Copy { group, node: node.clone(), accepts_open })
+        let is_same_order = |pending: &Succession| match pending.source {
+            SeedSource::Copy { group, .. } => pending.source == SeedSource::Copy { group, node: node.clone(), accepts_open },
+            SeedSource::Parent { .. } => node.is_none(),
+            SeedSource::Upload { .. } => false,
         };
         if self.was_ordered(id, name) || self.succession(name).is_some_and(|(_, pending)| is_same_order(pending)) {
             return Ok(None);
@@ -88,6 +90,9 @@ impl Directory {
         // A recovered directory may have missed the move to the named survivor.
         let unlisted = node.clone().filter(|node| groups.is_empty() && self.recovery.history.0 > 0 && self.is_running(node, availability));
         groups.extend(unlisted.is_some().then_some((predecessor, namespace)));
+        if groups.is_empty() && node.is_none() && self.growth_role(name) == Some(GrowthRole::Child) {
+            return Ok(Some(self.begin_command(id, self.plan_lost_child(predecessor, wall_ms, environment)?, environment)));
+        }
         let Some((group, copied)) = groups.into_iter().max_by_key(|(_, group)| group.configuration.history) else {
             let reason = match node {
                 Some(node) => format!("`{}` is not a reachable node with a copy of `{name}`", node.escape_debug()),
@@ -161,6 +166,7 @@ impl Directory {
             if (&namespace.configuration.kind, namespace.is_per_key) != (&saved.kind, is_per_key) {
                 return Err(Invalid(format!("the snapshot has another kind or order than `{name}`; restore it under a new name").into()));
             }
+            self.check_restored_parent(&name, &environment.availability)?;
             self.plan_replacement(predecessor, source, wall_ms, environment)?
         } else {
             self.check_restored_shard(&name, &spec.regions)?;
@@ -180,6 +186,13 @@ impl Directory {
             succession.revision_min = revision_min;
         }
         Ok(Succession { initial_commands: environment.initial_commands.clone(), ..succession })
+    }
+
+    fn plan_lost_child(&self, predecessor: GroupId, wall_ms: u64, environment: &Environment) -> Result<Succession, DirectoryError> {
+        let succession = self.plan_replacement(predecessor, SeedSource::Parent { node: String::new() }, wall_ms, environment)?;
+        let node = succession.voters.iter().find(|node| self.is_running(node, &environment.availability)).cloned();
+        let node = node.ok_or_else(|| no_node_error(&succession.name))?;
+        Ok(Succession { source: SeedSource::Parent { node }, ..succession })
     }
 
     fn plan_replacement(
@@ -206,7 +219,7 @@ impl Directory {
         let wanted_voters = namespace.pinned_voters().unwrap_or_else(|| namespace.voters());
         let mut remaining: BTreeSet<String> = wanted_voters.iter().filter(|node| is_usable(node)).cloned().collect();
         // The restore of a working namespace gives up no member that is only down.
-        let is_rollback = succession.copied_group().is_none() && !self.lacks_quorum(namespace, availability);
+        let is_rollback = !succession.is_recovery() && !self.lacks_quorum(namespace, availability);
         if is_rollback && namespace.spec.placement == Placement::Pinned && !remaining.is_empty() {
             remaining.extend(wanted_voters.iter().filter(|node| may_stay(node)).cloned());
         }
@@ -245,6 +258,10 @@ impl Directory {
     fn is_running(&self, node: &str, availability: &Availability) -> bool {
         self.nodes.get(node).is_some_and(crate::Node::has_disk) && !availability.unreachable.contains(node)
     }
+}
+
+fn no_node_error(name: &str) -> DirectoryError {
+    Impossible(format!("no node that may hold `{name}` is reachable; add one in an allowed region").into())
 }
 
 impl Succession {

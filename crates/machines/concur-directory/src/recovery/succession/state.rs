@@ -2,8 +2,9 @@
 
 use crate::NamespaceSpec;
 use crate::erasure::undone::UndoneErasures;
+use crate::recovery::growth::GrowthRole;
 use bytes::Bytes;
-use concur_base::{Epoch, GroupId, ReplicaId, wire_enum, wire_struct};
+use concur_base::{Epoch, GroupId, Malformed, Reader, ReplicaId, Wire, wire_enum, wire_struct};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,8 @@ pub enum SeedSource {
     Copy { group: GroupId, node: Option<String>, accepts_open: bool },
     /// A snapshot file on this node.
     Upload { node: String },
+    /// The parent of a growing route's child, of which no copy survives. This node installs an empty state. It needs feature level 9.
+    Parent { node: String },
 }
 
 /// The end of a sealed copy's log. Of two copies that lack no committed batch, the more advanced compares greater.
@@ -97,7 +100,7 @@ pub struct Seed {
     pub name: String,
     /// Whether it is ordered per key.
     pub is_per_key: bool,
-    /// The group whose sealed copy has the state; `None` for an uploaded snapshot.
+    /// The group whose sealed copy has the state; `None` for an uploaded snapshot, or a [lost child](GrowthRole::LostChild).
     pub copy: Option<GroupId>,
     /// The first configuration, whose only member installs the state.
     pub configuration: Configuration,
@@ -107,6 +110,8 @@ pub struct Seed {
     pub auth_revision_min: u64,
     /// Whether a store without authentication must be refused.
     pub requires_auth: bool,
+    /// What a growth requires of a store. It is not stored: the installing node takes it from its directory.
+    pub growth: Option<GrowthRole>,
 }
 
 /// A step of a succession. It needs feature level 5.
@@ -174,9 +179,8 @@ wire_struct!(Succession {
     wall_ms,
     operator
 });
-wire_enum!(SeedSource { 0 => Copy { group, node, accepts_open }, 1 => Upload { node } });
+wire_enum!(SeedSource { 0 => Copy { group, node, accepts_open }, 1 => Upload { node }, 2 => Parent { node } });
 wire_struct!(CopyPosition { is_sound, committed, epoch, logged_ms, applied, term, batch_counts });
-wire_struct!(Seed { name, is_per_key, copy, configuration, revision_min, auth_revision_min, requires_auth });
 wire_enum!(SuccessionStep {
     0 => Begin(succession),
     1 => ConfirmSeal { node, position },
@@ -188,3 +192,29 @@ wire_enum!(SuccessionStep {
     7 => BeginWithUndoneErasures { succession, dropped_voters, erasures },
 });
 wire_struct!(RestoreRequest { id, name, replaces, node, configuration, is_per_key, spec, members, revision_min, wall_ms });
+
+impl Wire for Seed {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { name, is_per_key, copy, configuration, revision_min, auth_revision_min, requires_auth, growth: _ } = self;
+        name.put(out);
+        is_per_key.put(out);
+        copy.put(out);
+        configuration.put(out);
+        revision_min.put(out);
+        auth_revision_min.put(out);
+        requires_auth.put(out);
+    }
+
+    fn get(reader: &mut Reader) -> Result<Self, Malformed> {
+        Ok(Self {
+            name: Wire::get(reader)?,
+            is_per_key: Wire::get(reader)?,
+            copy: Wire::get(reader)?,
+            configuration: Wire::get(reader)?,
+            revision_min: Wire::get(reader)?,
+            auth_revision_min: Wire::get(reader)?,
+            requires_auth: Wire::get(reader)?,
+            growth: None,
+        })
+    }
+}
