@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The pause after a failed request.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The pause after a refusal, such as that of a full disk. It lasts, and each attempt costs a page.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// A request that takes longer is also delaying other groups' messages, so the next ones are smaller.
 const SLOW_REQUEST: Duration = Duration::from_millis(500);
 /// The most imports in one request.
@@ -171,7 +173,7 @@ impl ChildFeed {
         self.failure = Some(failure);
         self.complete_at = None;
         self.window = 1;
-        self.retry_at = now + RETRY_DELAY;
+        self.retry_at = now + if self.refusal().is_some() { REFUSAL_DELAY } else { RETRY_DELAY };
     }
 
     fn restart_at(&mut self, state: ChildState) {
