@@ -5,6 +5,7 @@
 mod clock;
 pub(super) mod coverage;
 pub(super) mod cut;
+mod growth;
 pub(super) mod job;
 mod overlap;
 pub(super) mod removal;
@@ -43,8 +44,8 @@ use tonic::metadata::MetadataMap;
 
 /// How long the members keep a backup's own cut after its last renewal.
 const OWN_CUT_TTL: Duration = Duration::from_secs(120);
-/// How often a backup starts again because it has lost one of its own cuts.
-const OWN_CUT_RESTARTS_MAX: u32 = 2;
+/// How often a backup starts again because it has lost one of its own cuts, or a route has grown.
+const RESTARTS_MAX: u32 = 2;
 /// The pause between two listings while the directory lacks a namespace.
 const LISTING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -326,20 +327,17 @@ impl BackupWriter<'_> {
         let mut restart_count = 0;
         loop {
             let writer = BackupWriter { options: &options, identity: self.identity.clone(), ..self };
-            match writer.attempt(restart_count < OWN_CUT_RESTARTS_MAX).await? {
+            match writer.attempt(restart_count < RESTARTS_MAX).await? {
                 ControlFlow::Break(backup) => return Ok(backup),
-                ControlFlow::Continue(lost_cuts) if lost_cuts.is_empty() => {
-                    self.connector
-                        .note("a member has lost the cut, by a restart, an urgent erasure or a full disk, so the backup starts again");
-                    restart_count += 1;
-                }
+                ControlFlow::Continue(lost_cuts) if lost_cuts.is_empty() => restart_count += 1,
                 ControlFlow::Continue(lost_cuts) => options.cuts.retain(|cut| !lost_cuts.contains(cut)),
             }
         }
     }
 
-    /// If some of the given cuts must be replaced, it returns those, and leaves no files. If only its own must be, it returns none.
-    async fn attempt(self, may_replace_own_cuts: bool) -> Result<ControlFlow<WrittenBackup, Vec<CutId>>> {
+    /// If some of the given cuts must be replaced, it returns those, and leaves no files. If it must start again for another
+    /// reason, it returns none.
+    async fn attempt(self, may_restart: bool) -> Result<ControlFlow<WrittenBackup, Vec<CutId>>> {
         let mut listing = self.await_whole_listing().await?;
         self.select_shards(&listing.cluster, &mut listing.sources)?;
         let Listing { cluster, sources, .. } = &listing;
@@ -372,7 +370,7 @@ impl BackupWriter<'_> {
         let has_failed = |name: &String| result.as_ref().map_or(true, |backup| backup.manifest.failed.contains_key(name));
         let mut has_lost_own_cut = false;
         for cut in &mut own_cuts {
-            if may_replace_own_cuts && cuts.keys().any(has_failed) {
+            if may_restart && cuts.keys().any(has_failed) {
                 has_lost_own_cut |= cut.find_lost(OWN_CUT_TTL).await.iter().any(has_failed);
             }
             cut.renew(Duration::ZERO).await;
@@ -384,7 +382,13 @@ impl BackupWriter<'_> {
             return Ok(ControlFlow::Continue(lost_cuts));
         }
 
+        let is_whole = result.as_ref().is_ok_and(|backup| backup.manifest.failed.is_empty() && !lacks_cut(&backup.manifest));
+        if may_restart && !is_whole && self.has_route_switched(cluster).await {
+            self.connector.note("a route has switched to its new shards, so the backup starts again");
+            return Ok(ControlFlow::Continue(Vec::new()));
+        }
         if has_lost_own_cut {
+            self.connector.note("a member has lost the cut, by a restart, an urgent erasure or a full disk, so the backup starts again");
             return Ok(ControlFlow::Continue(Vec::new()));
         }
 
@@ -402,6 +406,10 @@ impl BackupWriter<'_> {
         let names: Vec<&str> = snapshots.iter().map(String::as_str).chain(audit_log).chain([Manifest::FILE_NAME]).collect();
         pending.commit(&names).map_err(|error| self.directory_failure(&error))?;
         Ok(ControlFlow::Break(backup))
+    }
+
+    async fn has_route_switched(&self, before: &ClusterView) -> bool {
+        !before.keyspaces.is_empty() && list(self.connector).await.is_ok_and(|(after, _)| growth::has_switched(before, &after))
     }
 
     /// Keeps receipts from counting a run that has failed. If the log has no snapshot of it, or no quorum, nothing is recorded.
@@ -465,7 +473,7 @@ impl BackupWriter<'_> {
         region_may_hold(cluster, self.options.region.as_ref(), rule)
     }
 
-    /// Gives the directory one timeout to list the namespaces that exist now.
+    /// Gives the directory one timeout to list the namespaces that exist now, and the new shards of a route the same to open.
     async fn await_whole_listing(&self) -> Result<Listing> {
         let mut listing = self.list_namespaces().await?;
         let (reports, metadata) = self.fetch_reports(&listing).await;
@@ -474,7 +482,7 @@ impl BackupWriter<'_> {
 
         let started_at = Instant::now();
         let should_wait = |Listing { cluster, sources, missing, .. }: &Listing| {
-            cluster.has_directory && !cluster.is_stale && (sources.is_empty() || !missing.is_empty())
+            cluster.has_directory && !cluster.is_stale && (sources.is_empty() || !missing.is_empty() || growth::is_opening(cluster))
         };
         while should_wait(&listing) && started_at.elapsed() < self.connector.timeout() {
             tokio::time::sleep(LISTING_INTERVAL).await;
@@ -497,6 +505,8 @@ impl BackupWriter<'_> {
         missing.extend(restarting_namespaces(cluster));
 
         let keyspace = self.options.keyspace.as_deref();
+        let hidden = growth::hidden_shards(cluster);
+        missing.retain(|name| !hidden.contains(name));
         missing.retain(|name| !sources.contains_key(name) && (keyspace.is_none() || keyspace_of_shard(name) == keyspace));
         missing
     }
@@ -756,6 +766,10 @@ async fn keep_pinned(cuts: &mut [PinnedCut]) -> std::convert::Infallible {
     }
 }
 
+fn lacks_cut(manifest: &Manifest) -> bool {
+    manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none())
+}
+
 fn describe_failures(manifest: &Manifest) -> String {
     fold_shard_messages(manifest.failed.iter().map(|(name, reason)| (name.as_str(), format!("{name} was not saved: {reason}")))).join("\n")
 }
@@ -768,7 +782,8 @@ async fn list(connector: &Connector) -> Result<(ClusterView, DirectorySession)> 
 fn add_sources(sources: &mut BTreeMap<String, Source>, view: &ClusterView, session: &DirectorySession, connector: &Connector) {
     // The session's token saves a login for each namespace. Without a directory, only the primary namespace's members could verify it.
     let connector = Connector { auth: session.connector.auth.clone().filter(|_| view.has_directory), ..connector.clone() };
-    for namespace in view.serving_namespaces() {
+    let hidden = growth::hidden_shards(view);
+    for namespace in view.serving_namespaces().filter(|namespace| !hidden.contains(&namespace.name)) {
         let voters = || namespace.voters.iter().filter_map(|name| view.node(name));
         let address = |node: &NodeView| concur_tls::address(&node.client);
         let connector = connector.preferring(voters().map(address)).preferring(voters().filter(|node| node.is_reachable).map(address));

@@ -49,6 +49,10 @@ impl Etcd {
             return Err(kv_error_status(KvError::OrderedPerKey));
         }
         let source = self.store.snapshot_source(deadline).await.map_err(rejection_status)?;
+        // A sealed parent has outdated keys. A closed child has refused the call.
+        let serving = self.store.read(Level::Eventual, full_read_footprint(), Instant::now() + READ_INDEX_TIMEOUT, Kv::check_serving).await;
+        serving.map_err(rejection_status)?.map_err(kv_error_status)?;
+
         let status = self.store.status().await.map_err(rejection_status)?;
         let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since_epoch| since_epoch.as_millis());
         let metadata = ExportMetadata {

@@ -1,19 +1,22 @@
 //! Streams a namespace's state from the engine as a snapshot file, in chunks, and records that the client has saved it.
 
-use crate::NativeFrontend;
-use crate::access::credentials_of;
+use crate::access::{credentials_of, store_of};
 use crate::pinned_views::SharedView;
+use crate::{CATCH_UP_TIMEOUT, NativeFrontend, rejection_status};
 use bytes::Bytes;
 use concur_access::{AdminScope, BackupRecorder};
-use concur_base::{Corrupt, GroupId, Wire};
+use concur_base::{Corrupt, GroupId, Level, Wire};
+use concur_directory::keyspace_of_shard;
 use concur_http::chunked_response::{self, ProducerError};
-use concur_kv_grpc::{check_namespace_id, denial_status, directory_error_status};
-use concur_node::AdminError;
+use concur_kv::Kv;
+use concur_kv_grpc::{check_namespace_id, denial_status, directory_error_status, kv_error_status};
 use concur_node::handle::SnapshotSource;
+use concur_node::{AdminError, GroupEntry};
 use concur_proto::concur::admin::v1::{ConfirmBackupRequest, ConfirmBackupResponse};
 use concur_proto::concur::v1 as pb;
 use concur_store::engine::EngineError;
 use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotWriter};
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -29,6 +32,21 @@ pub(super) struct SnapshotOrigin {
 pub(super) enum Source {
     Current(SnapshotSource),
     Pinned(SharedView),
+}
+
+/// Gives access to a group's current state. A closed child has only some of its keys, and a sealed parent has outdated ones.
+pub(super) async fn current_source(group: &GroupEntry, timeout: Duration) -> Result<SnapshotSource, Status> {
+    // A child may open while the member catches up, and a parent may be sealed.
+    check_serving(group).await?;
+    let source = group.any_handle().snapshot_source(timeout).await.map_err(rejection_status)?;
+    check_serving(group).await?;
+    Ok(source)
+}
+
+async fn check_serving(group: &GroupEntry) -> Result<(), Status> {
+    let Some(store) = store_of(group).filter(|_| keyspace_of_shard(&group.name).is_some()) else { return Ok(()) };
+    let result = store.read(Level::Eventual, store.metadata_footprint(), Instant::now() + CATCH_UP_TIMEOUT, Kv::check_serving).await;
+    result.map_err(concur_kv_grpc::rejection_status)?.map_err(kv_error_status)
 }
 
 /// Starts the stream. The permit is released when the last chunk has been sent.

@@ -69,12 +69,14 @@ impl AccessControl {
     /// # Errors
     ///
     /// Fails if the rule forbids it, or if the namespace is restricted, the directory has no quorum, and the caller is not an operator.
+    /// A growth's closed child has no backup.
     pub async fn admit_backup(
         &self,
         group: &GroupEntry,
         destination: &BackupDestination,
         caller: &Caller,
     ) -> Result<BackupRecorder, Denial> {
+        self.namespaces.check_open(group)?;
         self.record_backup_start(group, destination, caller).await.map_err(Denial::Backup)?;
         let directory = self.namespaces.directory.clone();
         let origin = (group.id.0, directory.member_disks(group.id).await, group.name.clone()).to_bytes().to_vec();

@@ -3,7 +3,8 @@
 use super::{CallResult, Reason, pb};
 use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
-use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header, rejection_status};
+use crate::snapshot::current_source;
+use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header};
 use concur_access::{AdminScope, Caller};
 use concur_base::{ErrorCause, GroupId};
 use concur_directory::AuditEvent;
@@ -74,7 +75,7 @@ impl NativeFrontend {
 
     async fn pin_view(&self, group: Arc<GroupEntry>, id: ViewId, ttl: Duration) -> Result<(), Status> {
         let mut was_erased = erasure_detector(self.shared.directory.clone(), group.id);
-        let source = group.any_handle().snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
+        let source = current_source(&group, CATCH_UP_TIMEOUT).await?;
         if !source.caught_up {
             return Err(ErrorCause::NoQuorum.attach(Status::unavailable("this member has no quorum")));
         }

@@ -117,6 +117,9 @@ pub struct ManifestEntry {
     /// The prefix of its route and the number of shards there, if it is a keyspace's shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub route: Option<(Vec<u8>, u32)>,
+    /// The shards from which it has grown, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ancestors: Vec<String>,
     /// Whether a copy of its keyspace has made it read-only. Only a shard has this, and not in an earlier release's backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) read_only: Option<bool>,
@@ -360,6 +363,10 @@ impl ManifestEntry {
             _ => {}
         }
         let mut routes = cluster.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
+        let place = routes.find_map(|route| Some((route, route.shards.iter().position(|shard| *shard == namespace.name)?)));
+        let ancestors = place.into_iter().flat_map(|(route, index)| {
+            route.earlier_routes.iter().filter_map(move |shards| shards.get(index.checked_rem(shards.len())?).cloned())
+        });
         let configuration = summary.configuration.clone();
         let origin = RouteOrigin::of_shard(&namespace.name, summary.fence_token());
         let is_writable_copy = !summary.fence().is_read_only() && origin != RouteOrigin::of_original(&namespace.name);
@@ -382,9 +389,8 @@ impl ManifestEntry {
             read_only: keyspace_of_shard(&namespace.name).map(|_| summary.fence().is_read_only()),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
             origin: origin.filter(|_| is_writable_copy).map(|origin| origin.to_string()),
-            route: routes
-                .find(|route| route.shards.contains(&namespace.name))
-                .map(|route| (route.prefix.to_vec(), route.shards.len() as u32)),
+            route: place.map(|(route, _)| (route.prefix.to_vec(), route.shards.len() as u32)),
+            ancestors: ancestors.collect(),
             cluster: format!("{:016x}", summary.cluster),
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),

@@ -4,6 +4,7 @@ use super::manifest::{Manifest, ManifestEntry};
 use super::removal::{MARK_NAME, RemovableBackup};
 use super::saved::SavedBackup;
 use super::with_context;
+use concur_directory::keyspace_of_shard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
@@ -72,7 +73,8 @@ impl Retention {
     /// Removes the backups that exceed the age limit or precede the last `keep` complete, current and intact ones, and all but the last
     /// `keep` of the others. `newest` has just been saved. It considers only the directories beside `newest` whose names begin with `prefix`
     /// and are as long as its own, and that hold an older backup of the same cluster for the same region and keyspace.
-    /// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy.
+    /// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy. The
+    /// shards that have grown from a shard count as its copy.
     ///
     /// The backups whose data it deletes are added to `emptied`, also if it fails. The caller records their removal, and then
     /// [deletes their marks](RemovableBackup::delete_mark).
@@ -152,6 +154,7 @@ impl Retention {
             let last_copy = protected.find(|entry| {
                 !good_copies.iter().any(|copy| replaces(copy, entry))
                     && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
+                    && !retained.iter().any(|later| has_good_descendants(*later, entry))
             });
             if let Some(reason) = self.reason_to_spare(backup, last_copy, manifest) {
                 self.spare(backup, manifest, &reason, result);
@@ -347,16 +350,30 @@ fn find_interrupted_removal(directory: &Path, newest: &Manifest) -> Option<Remov
 /// Whether a snapshot's namespace may still depend on it. It does not once the newest backup shows its removal, or a retained one has a
 /// good copy of the namespace that has replaced it. A namespace that has failed to be saved is still there.
 fn is_live(entry: &ManifestEntry, newest: &Manifest, retained: &[&impl Prunable]) -> bool {
-    let is_removed = newest.is_whole_listing() && newest.omits(&entry.name);
-    let is_good_successor = |later: &&ManifestEntry| {
-        later.name == entry.name && !later.is_same_namespace(entry) && later.stale == Some(false) && !later.lacks_cut() && !later.disputed
-    };
+    // A shard that has failed may have got this one's keys in a growth.
+    let keyspace = keyspace_of_shard(&entry.name);
+    let may_have_grown = keyspace.is_some() && newest.failed.keys().any(|name| keyspace_of_shard(name) == keyspace);
+    let is_removed = newest.is_whole_listing() && newest.omits(&entry.name) && !may_have_grown;
+    let is_good_successor = |later: &&ManifestEntry| later.name == entry.name && !later.is_same_namespace(entry) && is_flawless(later);
     let is_replaced = || {
         retained
             .iter()
             .any(|backup| backup.manifest().namespaces.iter().find(is_good_successor).is_some_and(|it| backup.has_intact_snapshot(it)))
     };
     !is_removed && !is_replaced()
+}
+
+/// Whether a backup has a good copy of each shard into which a growth has divided this one.
+fn has_good_descendants(backup: &impl Prunable, entry: &ManifestEntry) -> bool {
+    let shard_count = |entry: &ManifestEntry| entry.route.as_ref().map_or(0, |(_, count)| *count as usize);
+    let descendants = Vec::from_iter(backup.manifest().namespaces.iter().filter(|later| later.ancestors.contains(&entry.name)));
+
+    let has_all = descendants.first().is_some_and(|first| descendants.len() * shard_count(entry) == shard_count(first));
+    has_all && descendants.iter().all(|later| is_flawless(later) && backup.has_intact_snapshot(later))
+}
+
+fn is_flawless(entry: &ManifestEntry) -> bool {
+    entry.stale == Some(false) && !entry.lacks_cut() && !entry.disputed
 }
 
 fn find_good_copy<'a>(backups: &[&'a impl Prunable], entry: &ManifestEntry) -> Option<&'a ManifestEntry> {
