@@ -400,6 +400,7 @@ fn run_keyspace_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl"])?;
     let (python, binary) = (sdk::python(), shipped_program());
     command(&python).arg("tests/keyspaces/growth.py").arg(&binary).run()?;
+    sdk::with_programs(command(&python))?.arg("tests/keyspaces/more_shards.py").arg(&binary).run()?;
     command(&python).arg("tests/keyspaces/cost.py").arg(&binary).args(["--shard-mib", &options.count.to_string()]).run()
 }
 
