@@ -54,6 +54,7 @@ SECTIONS = {
     "long-list": Section(25, "cargo xtask bench paging --alone --keys {1000000|10000}"),
     "open-loop": Section(95, f"cargo xtask bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
     "hot-keys": Section(250, "python3 tools/benchmarks/hot_keys.py CONCUR ETCD --rounds {3|1} --seconds {3|0.2}"),
+    "growth": Section(240, "python3 tools/benchmarks/growth/run.py CONCUR --megabytes {100 1000|1}"),
     "large": Section(110, "cargo xtask bench large --alone --keys {10000000|2000} --reads {50000|200}"),
     "zookeeper": Section(100, ZOOKEEPER + " throughput memory --rounds {2|1} --seconds 1 --warm-up {30|1} --nodes {200000|500}"),
     "strategies": Section(100, f"cargo xtask bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),

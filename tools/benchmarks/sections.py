@@ -295,6 +295,18 @@ def render_hot_keys(page: Page, report: Json) -> Iterator[str]:
     page.add_details("The cost and fairness of transactions on hot keys", report, others)
 
 
+def render_growth(_page: Page, report: Json) -> Iterator[str]:
+    if report["note"]:
+        yield report["note"]
+
+    rows = []
+    for run in report["runs"]:
+        pauses = [probe["pause_seconds"] for probe in run["probes"]]
+        longest_other_put = max(probe["longest_seconds"] for probe in run["probes"])
+        rows.append([f"{run['megabytes']:,} MB", *map(number, (run["seconds"], median(pauses), max(pauses), longest_other_put))])
+    yield table(["data", "`concur apply`, s", "median pause, s", "longest pause, s", "slowest other put, s"], rows)
+
+
 def render_regions(page: Page, report: Json) -> Iterator[str]:
     results, regions = [report, *report["others"]], report["regions"]
     names = [region["name"] for region in regions]
@@ -420,6 +432,7 @@ RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {
     "scale": render_scale,
     "join": render_join,
     "large": render_large,
+    "growth": render_growth,
     "overload": render_overload,
     "zookeeper": render_zookeeper,
     "sessions": render_sessions,
