@@ -68,8 +68,8 @@ func IsOutcomeUnknown(err error) bool {
 	return err != nil && rejectionOf(err) == nil
 }
 
-// IsReadOnly reports whether a shard has refused a write because `concur keyspace copy` has moved its keys away, or is still filling it.
-// Once the keys have moved, it also refuses reads and watches, with a message that names the new keyspace.
+// IsReadOnly reports whether a shard has refused a write because an earlier release's `concur keyspace copy` has moved its keys away,
+// or has not finished filling it. Once the keys have moved, it also refuses reads and watches, and names the new keyspace.
 func IsReadOnly(err error) bool {
 	return rejectionOf(err) != nil && CauseOf(err) == causeReadOnlyShard
 }

@@ -85,7 +85,7 @@ class NamespaceReplaced(Rejected):
 
 
 class ReadOnly(Rejected):
-    """The shard takes no writes, because `concur keyspace copy` has moved its keys away, or is still filling it.
+    """The shard takes no writes, because an earlier release's `concur keyspace copy` has moved its keys away, or has not finished filling it.
 
     Once the keys have moved, it also refuses reads and watches, with a message that names the new keyspace.
     """
