@@ -16,6 +16,17 @@ const INITIAL_CHANGES_MAX: usize = 4096;
 pub(crate) const CHANGES_PER_COMMAND: usize = 32;
 
 impl Kv {
+    /// Compacts as far as a growth allows, so that a full store can still free space. Fails unless that is as far as requested.
+    pub(crate) fn compact_within_limit(&mut self, revision: Revision) -> Result<Revision, KvError> {
+        let Some(limit) = self.compaction_limit().filter(|&limit| limit < revision && revision <= self.store.revision) else {
+            return self.compact(revision);
+        };
+        if limit > self.store.compacted_revision {
+            self.compact(limit)?;
+        }
+        Err(KvError::ShardGrowing)
+    }
+
     pub(crate) fn compact(&mut self, revision: Revision) -> Result<Revision, KvError> {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);

@@ -124,6 +124,21 @@ pub enum KvError {
          before, erase only its history"
     )]
     PrefixAsKey,
+    /// The store is a sealed parent of a [growth](crate::keyspace::growth), so its children have the keys.
+    #[error(
+        "concur: the shard was split because its keyspace has grown, and nothing was applied; `concur keyspace describe` lists the shards \
+         that have its keys now"
+    )]
+    ShardSplit,
+    /// The store is a child of a growth, and has not opened.
+    #[error("concur: the shard is not open yet, because its keyspace is growing; retry shortly")]
+    ShardClosed,
+    /// The store is a parent of a growth, and must keep its history. A compaction has still discarded the part before the growth.
+    #[error(
+        "concur: the keyspace is growing, so nothing can be erased and its latest history cannot be compacted; retry once the growth has \
+         ended, which `concur status` shows"
+    )]
+    ShardGrowing,
 }
 
 concur_base::debug_as_display!(KvError);
@@ -133,11 +148,12 @@ wire_enum!(KvError {
     6 => InvalidSortOption, 7 => Compacted, 8 => FutureRevision, 9 => NoSpace, 10 => LeaseNotFound, 11 => LeaseExists,
     12 => LeaseTtlTooLarge, 13 => RequestTooLarge, 14 => Corrupt, 15 => OrderedPerKey, 16 => OrderedTotally, 17 => NotReadOnly,
     18 => Malformed, 19 => RootUserNotExist, 20 => RootRoleNotExist, 21 => UserExists, 22 => UserEmpty, 23 => UserNotFound, 24 => RoleExists, 25 => RoleNotFound, 26 => RoleEmpty, 27 => AuthFailed, 28 => PermissionNotGiven, 29 => PermissionDenied, 30 => RoleNotGranted, 31 => PermissionNotGranted, 32 => AuthNotEnabled, 33 => InvalidAuthManagement, 34 => AuthOldRevision, 35 => NoPasswordUser, 36 => PrefixAsKey,
+    37 => ShardSplit, 38 => ShardClosed, 39 => ShardGrowing,
 });
 
 impl KvError {
     /// Every error.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 40] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -175,6 +191,9 @@ impl KvError {
         Self::AuthOldRevision,
         Self::NoPasswordUser,
         Self::PrefixAsKey,
+        Self::ShardSplit,
+        Self::ShardClosed,
+        Self::ShardGrowing,
     ];
 
     /// The error's gRPC status code.
@@ -187,6 +206,7 @@ impl KvError {
         const FAILED_PRECONDITION: i32 = 9;
         const OUT_OF_RANGE: i32 = 11;
         const UNIMPLEMENTED: i32 = 12;
+        const UNAVAILABLE: i32 = 14;
         const DATA_LOSS: i32 = 15;
         match self {
             Self::EmptyKey
@@ -218,7 +238,9 @@ impl KvError {
             | Self::RoleNotFound
             | Self::RoleNotGranted
             | Self::PermissionNotGranted
-            | Self::AuthNotEnabled => FAILED_PRECONDITION,
+            | Self::AuthNotEnabled
+            | Self::ShardSplit => FAILED_PRECONDITION,
+            Self::ShardClosed | Self::ShardGrowing => UNAVAILABLE,
             Self::PermissionDenied => PERMISSION_DENIED,
             Self::NoPasswordUser => UNKNOWN,
             Self::Corrupt => DATA_LOSS,

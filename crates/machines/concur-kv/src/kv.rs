@@ -131,6 +131,7 @@ impl Kv {
         if self.auth.is_enabled() {
             self.authorise(account, command)?;
         }
+        self.check_growth_admits_command(command)?;
         if self.cross.is_read_only() && self.is_fenced(account, command) {
             return Err(Obstacle::Fence);
         }
@@ -197,7 +198,7 @@ impl Kv {
             Command::Put(put) => Reply::Put(self.execute_put(put, budget)?),
             Command::DeleteRange(delete) => Reply::DeleteRange(self.delete_range(delete, budget)),
             Command::Txn(txn) => Reply::Txn(self.run_txn(txn, budget)?),
-            Command::Compact { revision } => Reply::Done { revision: self.compact(*revision)? },
+            Command::Compact { revision } => Reply::Done { revision: self.compact_within_limit(*revision)? },
             Command::LeaseGrant { id, ttl_s } => self.grant_lease(*id, *ttl_s, time_ms)?,
             Command::LeaseRevoke { id } if self.leases.is_private(*id) => return Err(KvError::LeaseNotFound),
             Command::LeaseRevoke { id } => Reply::Done { revision: self.revoke_lease(*id)? },
@@ -231,8 +232,15 @@ impl Kv {
 
     /// Serves a query from the current state, if the account has the permission.
     pub fn answer_as(&self, account: &Account, query: &Query) -> Answer {
-        let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
-        result.map_or_else(Answer::Refused, |()| self.hide_authors(account, self.answer(query)))
+        self.admit_query(account, query).map_or_else(Answer::Refused, |()| self.hide_authors(account, self.answer(query)))
+    }
+
+    /// Checks the account's permission, and that no growth keeps the store from answering a client.
+    fn admit_query(&self, account: &Account, query: &Query) -> Result<(), KvError> {
+        if self.auth.is_enabled() {
+            self.authorise_query(account, query)?;
+        }
+        self.check_growth_admits_query(query)
     }
 
     /// Removes the names of authors from an answer, unless the account may see them.
@@ -253,7 +261,7 @@ impl Kv {
     /// [`Oversized`] if the response would exceed the limit.
     pub fn serve_query_with_limit(&self, account: &Account, query: &Query, bytes_max: usize) -> Result<Answer, Oversized> {
         let mut budget = Budget::new(bytes_max);
-        let result = if self.auth.is_enabled() { self.authorise_query(account, query) } else { Ok(()) };
+        let result = self.admit_query(account, query);
         let result = result.and_then(|()| if let Query::Txn(txn) = query { self.check_txn_cost(txn) } else { Ok(()) });
         let answer = result.and_then(|()| self.try_serve_query(query, &mut budget)).unwrap_or_else(Answer::Refused);
         if budget.is_exceeded() { Err(Oversized::read_only(self.revision())) } else { Ok(self.hide_authors(account, answer)) }

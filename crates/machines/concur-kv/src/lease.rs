@@ -187,6 +187,11 @@ impl Leases {
         self.by_start.range((self.recent_start_ms(), LeaseId(i64::MIN))..).map(|&(_, id)| id)
     }
 
+    /// Whether a tick may still move a lease's deadline.
+    pub(crate) fn is_recent(&self, id: LeaseId) -> bool {
+        self.by_id.get(&id).is_some_and(|lease| lease.terms.start_ms() >= self.recent_start_ms())
+    }
+
     /// See [`StateMachine::skippable_time_ms`].
     pub(crate) fn skippable_time_ms(&self) -> u64 {
         match (self.by_deadline.first(), self.group_time_ms, self.recent_ids().next()) {
@@ -238,6 +243,40 @@ impl Leases {
     }
 }
 
+/// The leases of a closed child, which has only those of its keys.
+impl Leases {
+    /// The terms replace any earlier ones, because the parent may have granted the id again.
+    pub(crate) fn attach_imported_key(&mut self, key: &[u8], id: LeaseId, mut terms: LeaseTerms) {
+        // The child's first tick may count time from before the seal.
+        terms.deadline_ms = terms.deadline_ms.saturating_add(self.tolerance_ms());
+
+        let mut keys = self.remove(id).map(|lease| lease.keys).unwrap_or_default();
+        keys.insert(key.into());
+
+        self.insert(id, terms);
+        self.by_id.insert(id, Lease { terms, keys });
+        self.dirty_ids.insert(id);
+    }
+
+    pub(crate) fn detach_imported_key(&mut self, key: &[u8], id: LeaseId) {
+        let Some(lease) = self.by_id.get_mut(&id) else { return };
+        lease.keys.remove(key);
+        if lease.keys.is_empty() {
+            self.remove(id);
+        }
+    }
+
+    /// Continues the parent's lease clock. A renewal writes no version, so each ordinary lease gets its full TTL again.
+    pub(crate) fn resume_imported(&mut self, clock_ms: Option<u64>, time_ms: u64) {
+        self.group_time_ms = clock_ms;
+        let ordinary_leases = self.by_id.iter().filter(|(_, lease)| !lease.terms.is_private);
+        let deadlines: Vec<_> = ordinary_leases.map(|(&id, lease)| (id, self.deadline_ms(time_ms, lease.terms.ttl_s))).collect();
+        for (id, deadline_ms) in deadlines {
+            self.update_terms(id, |terms| terms.deadline_ms = deadline_ms);
+        }
+    }
+}
+
 impl Lease {
     /// The attached keys, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -265,7 +304,12 @@ fn deadline_ms(clock_ms: u64, ttl_s: i64) -> u64 {
 
 impl Kv {
     /// Advances group time by `elapsed_ms`. The first call switches the lease clock to group time.
+    ///
+    /// The clock stands still from a parent's seal until its child opens.
     pub fn elapse(&mut self, elapsed_ms: u64) {
+        if !self.growth_phase().is_serving() {
+            return;
+        }
         if self.leases.group_time_ms.is_none() {
             self.leases.switch_to_group_time();
         }
@@ -281,6 +325,9 @@ impl Kv {
 
     /// The leases that are due by wall clock or group time, earliest deadline first. The caller proposes their expiry.
     pub fn expired(&self, now_ms: u64, leases_max: usize) -> Vec<DueLease> {
+        if !self.growth_phase().is_serving() {
+            return Vec::new();
+        }
         let clock_ms = self.leases.clock_ms(now_ms);
         let due_leases = self.leases.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
         let due_leases = due_leases.filter(|&&(_, id)| !self.is_expiry_stalled(id));
@@ -289,7 +336,7 @@ impl Kv {
 
     /// The next lease deadline in logged time; `None` if there is no lease or the group uses group time.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        if self.uses_group_time() {
+        if self.uses_group_time() || !self.growth_phase().is_serving() {
             return None;
         }
         self.leases.by_deadline.first().map(|(deadline_ms, _)| deadline_ms.saturating_add(self.leases.paused_ms))

@@ -120,6 +120,7 @@ impl Kv {
         let now_ms = self.store.timeline.origin.time_ms;
         let cutoff_ms = now_ms.saturating_sub(period_ms.min(HISTORY_FLOOR_MS));
         let Some(revision) = self.last_revision_before(cutoff_ms, now_ms) else { return };
+        let revision = self.compaction_limit().map_or(revision, |limit| limit.min(revision));
         if revision <= self.history_start().max(Revision::EMPTY) {
             return;
         }

@@ -78,6 +78,7 @@ impl Kv {
         if self.auth.is_enabled() {
             self.authorise_query(account, &Query::Range(query.clone()))?;
         }
+        self.check_growth_admits_range(query)?;
         check_range(query)?;
         self.check_readable(query.revision)?;
         let Some(keys_max) = keys_max else { return Ok(self.select_keys(query, EAGER_READ_BYTES_MAX, &mut Budget::unlimited())) };

@@ -151,16 +151,18 @@ impl StateMachine for Kv {
     }
 
     fn awaits_time(&self) -> bool {
-        self.leases.len() > 0
+        self.leases.len() > 0 && self.growth_phase().is_serving()
     }
 
     fn skippable_time_ms(&self) -> u64 {
-        self.leases.skippable_time_ms()
+        if self.growth_phase().is_serving() { self.leases.skippable_time_ms() } else { 0 }
     }
 
     fn skip_time(&mut self, skipped_ms: u64) {
-        self.leases.postpone_recent(skipped_ms);
-        Kv::elapse(self, skipped_ms);
+        if self.growth_phase().is_serving() {
+            self.leases.postpone_recent(skipped_ms);
+            Kv::elapse(self, skipped_ms);
+        }
     }
 
     fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
@@ -237,6 +239,10 @@ impl StateMachine for Kv {
     }
 
     fn index_changes(&mut self) -> Vec<Change> {
+        // A part must have every version up to its revision, and a closed child still gains such versions.
+        if self.growth_phase().is_closed() {
+            return Vec::new();
+        }
         let Self { store, index_writer, encoded_changes, .. } = self;
         // An index part must not include a change that may never reach the stored state.
         let stored_state = store

@@ -172,9 +172,14 @@ impl Store {
 
     /// Continues at a higher revision, and compacts all earlier ones. The store must have only live versions.
     pub(crate) fn skip_to(&mut self, revision: Revision) {
+        self.advance_without_history(revision);
+        self.revision_floor = revision;
+    }
+
+    /// Like [`skip_to`](Self::skip_to), but the store does not count as restored.
+    pub(crate) fn advance_without_history(&mut self, revision: Revision) {
         self.revision = revision;
         self.compacted_revision = revision;
-        self.revision_floor = revision;
         self.timeline.skip_to(revision);
 
         self.log_start = revision;
@@ -308,6 +313,33 @@ impl Store {
             self.drop_overwritten_changes(replaced_version.size_bytes());
         }
         previous_version.map_or(LeaseId::NONE, |previous_version| previous_version.lease)
+    }
+
+    /// Adds another store's live record outside any revision. Its key must be absent, and its id above all others.
+    pub(crate) fn insert_record(&mut self, record: Record) {
+        let view = record.view();
+        let version = self.values.add(record.clone(), &view, None);
+        self.keys.write(view.key, false, |_| version);
+        self.count_cursors.record_change(view.key, true);
+
+        self.digest = self.digest.wrapping_add(version.hash);
+        self.live_digest = self.live_digest.wrapping_add(version.hash);
+        self.used_bytes += version.size_bytes();
+        self.live_bytes += version.size_bytes();
+        self.live_key_count += 1;
+        self.pending_changes.push(PendingChange::Put(record));
+    }
+
+    /// Reverses [`insert_record`](Self::insert_record), and leaves no tombstone. Returns the key's version, if it had one.
+    pub(crate) fn remove_key(&mut self, key: &[u8]) -> Option<Version> {
+        let version = self.keys.remove(key)?.latest;
+        self.count_cursors.record_change(key, false);
+
+        self.live_digest = self.live_digest.wrapping_sub(version.hash);
+        self.live_bytes -= version.size_bytes();
+        self.live_key_count -= 1;
+        self.discard_version(key, &version);
+        Some(version)
     }
 
     /// A short put can copy a large value, and the quota does not count overwritten copies, so one batch could accumulate gigabytes.

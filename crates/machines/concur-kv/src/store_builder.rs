@@ -203,6 +203,7 @@ impl StoreBuilder {
             self.check_revision_gap(summary.revision.next())?;
             self.fill_log_before(summary.revision.next());
         }
+        self.kv.check_growth()?;
         let Kv { store, leases, is_summary_dirty, .. } = &mut self.kv;
         store.outlines = self.outline_builder.finish(store.log_start);
         let keys = self.has_leased_keys.then(|| store.range(&[], &[0], None)).into_iter().flatten();

@@ -46,6 +46,8 @@ pub(crate) struct Values {
     /// How many records were removed since the store was loaded.
     removed_count: u64,
     pub(crate) stored_state: Option<Arc<dyn StoredState>>,
+    /// The key and the start of the value that the stored state must have before the next eviction.
+    awaited_entry: Option<(&'static [u8], Bytes)>,
 }
 
 #[derive(Debug)]
@@ -67,8 +69,17 @@ pub struct StoredValue {
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        let (window, live_cache) = Default::default();
-        Self { ordering, window, gap_count: 0, window_bytes: 0, live_cache, next_serial: 0, removed_count: 0, stored_state: None }
+        Self {
+            ordering,
+            window: VecDeque::new(),
+            gap_count: 0,
+            window_bytes: 0,
+            live_cache: Mutex::default(),
+            next_serial: 0,
+            removed_count: 0,
+            stored_state: None,
+            awaited_entry: None,
+        }
     }
 
     pub(crate) fn add(&mut self, record: Record, view: &RecordView<'_>, previous: Option<&Version>) -> Version {
@@ -193,6 +204,45 @@ impl Values {
         self.stored_state.as_ref().expect("records are evicted only if there is stored state")
     }
 
+    /// Visits the records from this id on, in the order of their ids, while `visit` returns true. Returns whether it reached the end. The
+    /// caller must check each against the index, because the stored state may still have removed ones. It needs total ordering.
+    pub(crate) fn scan(&self, from: (Revision, u64), visit: &mut dyn FnMut(&Record) -> bool) -> bool {
+        // The window has the latest records, and the engine has all others.
+        let cached_records = || self.window.iter().filter_map(|slot| slot.record.as_ref());
+        let first_cached_id = cached_records().next().map(Record::version_id);
+        let mut is_complete = true;
+        if let Some(stored_state) = self.stored_state.as_ref().filter(|_| first_cached_id.is_none_or(|first_id| from < first_id)) {
+            let result = stored_state.scan(&state_key(Ordering::Total, &[], from), &mut |key, value| {
+                let Some(id) = parse_version_id(key).filter(|&id| first_cached_id.is_none_or(|first_id| id < first_id)) else {
+                    return false;
+                };
+                let record = Record::decode(value).ok().filter(|record| record.version_id() == id);
+                is_complete = visit(&record.unwrap_or_else(|| StateLost(missing_value_error(id.0)).stop()));
+                is_complete
+            });
+            result.unwrap_or_else(|error| StateLost(error).stop());
+        }
+
+        is_complete && self.window.range(self.window_position_from(from)..).filter_map(|slot| slot.record.as_ref()).all(visit)
+    }
+
+    /// The position in the window from which all records have at least this id.
+    fn window_position_from(&self, from: (Revision, u64)) -> usize {
+        let (mut low, mut high) = (0, self.window.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            // A gap sorts like the next record.
+            let next_record = self.window.range(middle..high).find_map(|slot| slot.record.as_ref());
+            if next_record.is_some_and(|record| record.version_id() < from) { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+
+    /// Keeps all records in memory until the stored state has an entry whose value begins with these bytes.
+    pub(crate) fn pause_eviction_until(&mut self, key: &'static [u8], value_prefix: Bytes) {
+        self.awaited_entry = Some((key, value_prefix));
+    }
+
     /// Moves some of the oldest records out of the window, if it is over its limit and the engine has stored them. Returns the revision of
     /// the last one.
     pub(crate) fn evict(&mut self) -> Option<Revision> {
@@ -201,6 +251,10 @@ impl Values {
         self.live_cache().shrink_to(self.live_cache_bytes_max());
 
         let bytes_max = Some(stored_state.cache_bytes_max() / WINDOW_DIVISOR).filter(|&bytes_max| self.window_bytes > bytes_max)?;
+        if let Some((key, value_prefix)) = &self.awaited_entry {
+            stored_state.get(key).ok().flatten().filter(|value| value.starts_with(value_prefix))?;
+            self.awaited_entry = None;
+        }
         let (mut evicted_bytes, target_bytes) = (0, EVICTION_BYTES.min(bytes_max / 2));
         let mut records = self.window.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.record.as_ref()?)));
         let (index, last_record) = records.find(|(_, record)| {

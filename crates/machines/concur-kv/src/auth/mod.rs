@@ -22,13 +22,17 @@
 mod account;
 mod authorisation;
 mod command;
+mod entries;
 mod grants;
 mod mutation;
+mod route_users;
 mod stored_state;
 
 pub(crate) use account::{COMMAND_ACCOUNT_TAG, QUERY_ACCOUNT_TAG, put_account};
 pub use account::{command_with_account, query_with_account};
 pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
+pub use entries::{AuthEntry, is_all_keys};
+pub use route_users::{RouteUsers, RouteUsersPlan};
 
 use crate::KvError;
 use bytes::Bytes;

@@ -174,6 +174,36 @@ impl Auth {
         Ok(())
     }
 
+    /// Adds or replaces an entry of another store.
+    pub(crate) fn import_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        // The copies keep the users from holding a whole batch in memory.
+        let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
+        let entry = match PortableAuth::decode(&key, &value)? {
+            PortableAuth::Summary { .. } => EntryId::Summary,
+            PortableAuth::Role { name, .. } => EntryId::Role(name),
+            PortableAuth::User { name, .. } => EntryId::User(name),
+        };
+
+        self.load_entry(&key, &value)?;
+        self.record_replacement([entry]);
+        Ok(())
+    }
+
+    /// Removes the users and roles that a closed child has imported.
+    pub(crate) fn clear(&mut self) {
+        let roles = std::mem::take(&mut self.roles).into_keys().map(EntryId::Role);
+        let users = std::mem::take(&mut self.users).into_keys().map(EntryId::User);
+        self.record_replacement(roles.chain(users));
+    }
+
+    fn record_replacement(&mut self, entries: impl IntoIterator<Item = EntryId>) {
+        self.dirty_entries.extend(entries);
+        self.size_bytes.take();
+        self.changes += 1;
+        self.revocations += 1;
+    }
+
     fn encode_entry(&self, entry: &EntryId) -> Option<Bytes> {
         match entry {
             EntryId::Summary => {

@@ -10,6 +10,7 @@ use crate::budget::Budget;
 use crate::cost::RECORD_NS;
 use crate::hash::hash;
 use crate::incremental_apply::SLICE_NS;
+use crate::keyspace::growth::GrowthPhase;
 use crate::lease::LEASE_BYTES;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::timeline::Origin;
@@ -70,6 +71,10 @@ impl Kv {
     }
 
     fn dispatch_cross(&mut self, command: CrossCommand, call: &Call) -> Result<CrossReply, CrossError> {
+        if self.growth_phase() != GrowthPhase::Idle {
+            self.check_growth_admits_cross(&command, self.is_decided_commit(&command, call)?)?;
+        }
+
         match command {
             CrossCommand::Prepare { age: Age { started_ms: 0, .. }, .. }
             | CrossCommand::PrepareGuarded { age: Age { started_ms: 0, .. }, .. }
@@ -129,6 +134,7 @@ impl Kv {
             CrossCommand::Settle { participant, counter, held } => self.cross.settle(participant, counter, &held),
             CrossCommand::Forget { floor } => self.cross.forget(floor),
             CrossCommand::PauseReader { user, is_paused } => self.cross.pause_reader(user, is_paused),
+            CrossCommand::Growth(command) => return self.apply_growth(command, call.time_ms).map(CrossReply::Growth),
         }
         Ok(CrossReply::Done { revision: self.store.visible_revision() })
     }
@@ -175,7 +181,8 @@ impl Kv {
 
     fn resolve(&mut self, id: TxnId, is_committed: bool, call: &Call) {
         if let Some(part) = self.cross.remove_part(id).filter(|_| is_committed) {
-            self.store.timeline.origin = Origin { time_ms: call.time_ms, author: part.author(), transaction: Some(id) };
+            self.store.timeline.origin =
+                Origin { time_ms: call.time_ms, author: part.author(), transaction: Some(id), prepared_ms: Some(part.prepared_ms) };
             self.write_part(&part.txn, &part.ttls, call);
         }
     }

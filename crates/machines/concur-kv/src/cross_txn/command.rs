@@ -5,6 +5,7 @@ pub use super::id::{StoreId, TxnId};
 use super::fence::FenceState;
 use super::part::{Guard, is_large_part};
 use crate::command::FORMAT;
+use crate::keyspace::growth::GrowthCommand;
 use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
 use bytes::Bytes;
@@ -209,6 +210,8 @@ pub enum CrossCommand {
         /// The [TTLs](Guard::ttls) of its puts.
         ttls: BTreeMap<u32, i64>,
     },
+    /// A step of a route's growth. Only a node may send it. The reply is `Growth`.
+    Growth(GrowthCommand),
 }
 
 /// A participant's promise to apply one prepared part.
@@ -286,7 +289,7 @@ impl CrossCommand {
 
     /// Whether the command may be proposed only from [`HISTORY_LEVEL`](crate::HISTORY_LEVEL) on.
     pub fn needs_history_level(&self) -> bool {
-        self.guard().is_some_and(|guard| guard.unchanged_since.is_some())
+        matches!(self, Self::Growth(_)) || self.guard().is_some_and(|guard| guard.unchanged_since.is_some())
     }
 
     fn has_ttls(&self) -> bool {
@@ -358,6 +361,7 @@ impl CrossCommand {
         match self {
             Self::AdvanceFence { part, .. } => !part.is_read_only(),
             Self::AwaitTurn { .. } => false,
+            Self::Growth(command) => matches!(command, GrowthCommand::Import(_)),
             command => command.part().is_some(),
         }
     }
@@ -378,7 +382,7 @@ wire_enum!(CrossCommand {
     16 => PrepareGuarded { id, age, part, guard }, 17 => CommitGuarded { id, age, part, guard, votes },
     18 => Lock { id, age, part, guard, is_only_part }, 19 => Unlock { id, vote },
     20 => AwaitTurn { age, part, wait_ms, checks_conditions }, 21 => PauseReader { user, is_paused },
-    22 => AdvanceFenceWithTtls { expected, token, part, ttls },
+    22 => AdvanceFenceWithTtls { expected, token, part, ttls }, 23 => Growth(command),
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
 wire_struct!(Vote { store, number });

@@ -4,7 +4,7 @@
 //! bound to its own part and sender. To the real transaction it is therefore an abort.
 
 use super::call::Call;
-use super::command::{Age, TxnId, Vote};
+use super::command::{Age, CrossCommand, TxnId, Vote};
 use super::part::Guard;
 use super::reply::{CrossError, CrossReply, Decision, STORES_MAX};
 use super::state::{Committer, user_id};
@@ -73,6 +73,12 @@ impl Kv {
             }
             None => self.decide(id, Decision::Aborted, None, None),
         })
+    }
+
+    /// Whether a command is a `Commit` that only gets a reply, and changes nothing.
+    pub(super) fn is_decided_commit(&self, command: &CrossCommand, call: &Call) -> Result<bool, KvError> {
+        let (CrossCommand::Commit { id, .. } | CrossCommand::CommitGuarded { id, .. }) = command else { return Ok(false) };
+        Ok(self.final_reply(*id, call)?.is_some())
     }
 
     fn check_commit(&self, part: &Txn, guard: &Guard, votes: &[Vote], call: &Call) -> Result<(), CrossError> {

@@ -3,6 +3,7 @@
 use super::command::{StoreId, TxnId, Vote};
 use super::fence::{CopyTarget, Fence};
 use crate::keyspace::ShardAssignment;
+use crate::keyspace::growth::{GrowthError, GrowthStatus};
 use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
 use bytes::Bytes;
 use concur_base::{Wire, wire_enum, wire_struct};
@@ -66,6 +67,8 @@ pub enum CrossReply {
     },
     /// No copy of a `Commit` was applied, or ever will be. A driver gives this to its coordinator if it has proof.
     NotApplied,
+    /// The store's role in growths, after the command.
+    Growth(GrowthStatus),
 }
 
 /// The outcome that a home records. It never changes.
@@ -148,6 +151,9 @@ pub enum CrossError {
     /// One of the [TTLs](super::Guard::ttls) is below one second, or names no put without a lease.
     #[error("a TTL must be at least one second, and belong to a put without a lease")]
     InvalidTtl,
+    /// The store has refused a step of a growth.
+    #[error(transparent)]
+    Growth(#[from] GrowthError),
 }
 
 concur_base::debug_as_display!(CrossError);
@@ -188,11 +194,12 @@ wire_enum!(CrossReply {
     32 => Refused(error), 33 => Prepared { vote, reads }, 34 => ConditionFailed, 35 => Conflict,
     36 => Decided { decision, reads, revision, ticket }, 37 => Forgotten, 38 => HistoryChanged, 39 => Done { revision },
     40 => Parts(ids), 41 => Status(status), 42 => Fence(fence), 43 => Locked { vote, reads, revision }, 44 => NotApplied,
+    45 => Growth(status),
 });
 wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
 wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
     6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target), 10 => HistoryChanged, 11 => PartTooLarge,
-    12 => InvalidTtl,
+    12 => InvalidTtl, 13 => Growth(error),
 });
 wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

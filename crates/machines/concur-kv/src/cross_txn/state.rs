@@ -12,11 +12,13 @@ use super::table::Table;
 use crate::footprint::key_span;
 use crate::hash::hash;
 use crate::keyspace::ShardAssignment;
+use crate::keyspace::growth::GrowthState;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
 use concur_base::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
 
 const FENCE: u8 = b'f';
+const GROWTH: u8 = b'g';
 const SNAPSHOT_LOCKS: u8 = b'l';
 const SUMMARY: u8 = b'm';
 const OUTCOMES: u8 = b'o';
@@ -29,6 +31,8 @@ const UNSETTLED: u8 = b'u';
 
 /// The state key of a store's encoded [`Fence`].
 pub const FENCE_STATE_KEY: &[u8] = &[CROSS_PREFIX, FENCE];
+/// The state key of a store's encoded [`GrowthState`].
+pub(crate) const GROWTH_STATE_KEY: &[u8] = &[CROSS_PREFIX, GROWTH];
 /// The state key of a shard's encoded [`ShardAssignment`].
 pub const SHARD_STATE_KEY: &[u8] = &[CROSS_PREFIX, SHARD];
 
@@ -61,6 +65,7 @@ pub(crate) struct CrossState {
     /// For each participant, the first and the last number of the commits that it may not have resolved.
     pub(super) unsettled: Table<UNSETTLED, StoreId, (u64, u64)>,
     shard: Table<SHARD, (), ShardAssignment>,
+    growth: Table<GROWTH, (), GrowthState>,
     locks: LockIndex,
     /// The locks of the parts that are overdue or in doubt. Reserving keys behind them would only spread the outage.
     overdue_locks: LockIndex,
@@ -171,10 +176,30 @@ impl CrossState {
             (None, Some(_)) => {
                 self.shard.remove(&());
                 self.fence.remove(&());
+                self.set_growth(self.growth().without_parent());
                 self.update_summary(|summary| summary.scope = None);
             }
             (None, None) => {}
         }
+    }
+
+    pub(crate) fn growth(&self) -> GrowthState {
+        self.growth.get(&()).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn set_growth(&mut self, state: GrowthState) {
+        if state == GrowthState::default() {
+            self.growth.remove(&());
+        } else {
+            self.growth.insert((), &state);
+        }
+    }
+
+    /// Makes the snapshots and cuts in progress fail, because other stores will now write this one's keys.
+    pub(crate) fn end_snapshots_and_cuts(&mut self) {
+        self.remove_snapshot_locks(|_| true);
+        self.reservations.remove_where(|_| true);
+        self.advance(0, 1);
     }
 
     fn advance(&mut self, counter_step: u64, version_step: u64) {
@@ -377,11 +402,12 @@ impl CrossState {
     pub(crate) fn digest(&self) -> u64 {
         let digests = [self.summary.digest, self.outcomes.digest, self.parts.digest, self.reservations.digest, self.unsettled.digest];
         let read_digests = [self.snapshot_locks.digest, self.paused_readers.digest, self.ticket_floors.digest];
-        digests.into_iter().chain(read_digests).chain([self.shard.digest, self.fence.digest]).fold(0, u64::wrapping_add)
+        digests.into_iter().chain(read_digests).chain([self.shard.digest, self.fence.digest, self.growth.digest]).fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn take_changes(&mut self, changes: &mut Vec<Change>) {
         self.fence.take_changes(changes);
+        self.growth.take_changes(changes);
         self.summary.take_changes(changes);
         self.outcomes.take_changes(changes);
         self.parts.take_changes(changes);
@@ -398,6 +424,7 @@ impl CrossState {
         let mut entries: Vec<_> =
             entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).chain(self.fence.entries()).collect();
         entries.extend(self.snapshot_locks.entries().chain(self.paused_readers.entries()).chain(self.ticket_floors.entries()));
+        entries.extend(self.growth.entries());
         entries.sort_unstable();
         entries
     }
@@ -406,6 +433,7 @@ impl CrossState {
     pub(crate) fn load_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         Ok(match key {
             [FENCE] => self.fence.load(&[], value).map(drop),
+            [GROWTH] => self.growth.load(&[], value).map(drop),
             [SUMMARY] => self.summary.load(&[], value).map(drop),
             [OUTCOMES, key @ ..] => self.outcomes.load(key, value).map(drop),
             [PARTS, key @ ..] => self.parts.load(key, value).cloned().map(|part| self.update_locks(&part, 1)),

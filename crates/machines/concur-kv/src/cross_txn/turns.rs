@@ -41,6 +41,9 @@ impl Turn {
 
     /// The reply, if the wait is over in this state. The state may be outdated.
     pub fn poll(&mut self, kv: &Kv) -> Option<CrossReply> {
+        if let Err(error) = kv.check_serving() {
+            return Some(CrossReply::Refused(error.into()));
+        }
         if self.conditions.iter().any(|condition| kv.has_passed(condition)) {
             return Some(CrossReply::ConditionFailed);
         }

@@ -1,6 +1,7 @@
 //! A *keyspace* spreads keys over many stores: by prefix to a *route*, and by hash to one of the route's *shards*.
 //!
-//! A key's shard never changes, and a new route has new shard names, so a cached [`KeyspaceMap`] may be incomplete but is never wrong.
+//! A key's shard changes only when its route [grows](growth). The old shards then refuse their keys, and every new route has new shard
+//! names, so a cached [`KeyspaceMap`] may be incomplete or outdated but is never wrong.
 //! [`RangeMerge`] and [`WatchCursor`] combine the shards' responses. They perform no I/O, so clients and the simulator share them. A
 //! member checks requests against its [`ShardAssignment`].
 //!
@@ -21,6 +22,7 @@
 //! repeats that for commands from any source. `keyspace` in `concur-directory` has the routes.
 
 mod assignment;
+pub mod growth;
 mod map;
 mod range_merge;
 mod watch_cursor;

@@ -85,6 +85,8 @@ impl Kv {
         match self.begin_command(&Command::As { asker: account, command: erase }) {
             Ok(_) => {}
             Err(Obstacle::Lock(keys)) => return Err(ApplyStep::Blocked(keys)),
+            // An erasure from before the growth still gets its first reply.
+            Err(Obstacle::Error(KvError::ShardGrowing | KvError::ShardSplit)) if self.erasure_queue.find(request.id).is_some() => {}
             Err(obstacle) => return Err(self.finish_erasure_command(&ErasureReply::Refused(obstacle.into_error()))),
         }
 

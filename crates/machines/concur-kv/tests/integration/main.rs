@@ -5,6 +5,7 @@ mod coordinator_vectors;
 mod cross_txn;
 mod erasure;
 mod etcd_semantics;
+mod growth;
 mod history;
 mod history_model;
 mod keyspace;
