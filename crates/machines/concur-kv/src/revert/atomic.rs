@@ -10,8 +10,8 @@ use std::fmt;
 
 /// The most memory that the selected changes may take.
 const SELECTION_BYTES_MAX: usize = 256 << 20;
-/// The parts of a transaction have different times, so one this close to the start of a store's timeline may have a part before it.
-const PART_DELAY_MS_MAX: u64 = 10_000;
+/// Stores have different clocks, so a transaction that began this close to the start of a store's timeline may have a part before it.
+const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 
 /// Plans a revert of one or more stores.
 ///
@@ -197,8 +197,9 @@ impl AtomicPlanner {
         }
 
         let Some(id) = info.transaction else { return true };
-        let may_have_compacted_part =
-            self.horizon_ms.is_some_and(|horizon_ms| info.time_ms.saturating_sub(PART_DELAY_MS_MAX) <= horizon_ms);
+        // A participant may resolve its part long after the others.
+        let began_ms = info.time_ms.saturating_sub(info.prepared_for_ms);
+        let may_have_compacted_part = self.horizon_ms.is_some_and(|horizon_ms| began_ms.saturating_sub(CLOCK_SKEW_MS_MAX) <= horizon_ms);
         self.has_lookups && !may_have_compacted_part && !self.wider_transactions.contains(&id)
     }
 }

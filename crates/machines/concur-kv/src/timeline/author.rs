@@ -19,6 +19,8 @@ pub struct RevisionInfo {
     pub author: Author,
     /// Its transaction, if that has parts in other stores.
     pub transaction: Option<TxnId>,
+    /// For how long its part of that transaction was prepared before. No other part is earlier than the preparation.
+    pub prepared_for_ms: u64,
     /// The number of its changes in the whole store. A reader who has seen fewer knows that it also changed other keys.
     pub change_count: u64,
     /// Whether an erasure has removed further changes of it.
@@ -97,7 +99,7 @@ fn is_ambiguous(user_name: &str) -> bool {
     has_prefix || matches!(user_name, "unknown" | "anonymous" | "node" | "lease expiry" | "erasure")
 }
 
-wire_struct!(RevisionInfo { revision, time_ms, author, transaction, change_count, has_erased_changes });
+wire_struct!(RevisionInfo { revision, time_ms, author, transaction, prepared_for_ms, change_count, has_erased_changes });
 wire_enum!(Author { 0 => Unknown, 1 => Anonymous, 2 => Node, 3 => User(name), 4 => Operator(name), 5 => Expiry, 6 => Erasure });
 
 #[cfg(test)]

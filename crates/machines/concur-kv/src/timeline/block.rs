@@ -1,7 +1,8 @@
 //! A `Block` holds the timeline's entries for up to 64 consecutive revisions, in their stored form.
 //!
 //! An entry begins with one byte, which has two flags and an index into the block's authors. The difference from the previous entry's time
-//! follows, then the number of changes unless it is 1, and then the transaction's id if there is one. Most entries take two or three bytes.
+//! follows, then the number of changes unless it is 1, and then the transaction's id and the time for which its part was prepared, if
+//! there is a transaction. Most entries take two or three bytes.
 
 use super::author::Author;
 use crate::Revision;
@@ -45,6 +46,8 @@ pub(super) struct Entry<'a> {
     pub(super) author: &'a Author,
     pub(super) change_count: u64,
     pub(super) transaction: Option<TxnId>,
+    /// It is 0 without a transaction.
+    pub(super) prepared_for_ms: u64,
 }
 
 /// The number of the block that covers a revision.
@@ -108,6 +111,7 @@ impl Block {
                 put_varint(number, out);
             }
             out.extend_from_slice(&nonce.to_le_bytes());
+            put_varint(entry.prepared_for_ms, out);
         }
 
         self.size_bytes += (out.len() - previous_length) as u64;
@@ -153,7 +157,8 @@ fn decode_entries<'a>(mut rest: &'a [u8], authors: &'a [Author]) -> impl Iterato
         let author = authors.get(usize::from(first_byte & AUTHOR_MASK))?;
         let change_count = if first_byte & HAS_CHANGE_COUNT == 0 { 1 } else { take_varint(&mut rest)? };
         let transaction = if first_byte & HAS_TRANSACTION == 0 { None } else { Some(take_transaction(&mut rest)?) };
-        Some(Entry { time_ms, author, change_count, transaction })
+        let prepared_for_ms = if transaction.is_some() { take_varint(&mut rest)? } else { 0 };
+        Some(Entry { time_ms, author, change_count, transaction, prepared_for_ms })
     })
 }
 

@@ -49,7 +49,7 @@ impl Kv {
 
     /// Sets the author and the time that the next revisions record.
     pub(crate) fn set_origin(&mut self, author: Author, time_ms: u64) {
-        self.store.timeline.origin = Origin { time_ms, author, transaction: None };
+        self.store.timeline.origin = Origin { time_ms, author, transaction: None, prepared_ms: None };
     }
 
     pub(crate) fn set_command_origin(&mut self, command: &Command, time_ms: u64) {

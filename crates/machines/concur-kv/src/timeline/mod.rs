@@ -65,6 +65,8 @@ pub(crate) struct Origin {
     pub(crate) time_ms: u64,
     pub(crate) author: Author,
     pub(crate) transaction: Option<TxnId>,
+    /// When a participant has prepared its part of that transaction.
+    pub(crate) prepared_ms: Option<u64>,
 }
 
 impl Timeline {
@@ -114,9 +116,12 @@ impl Timeline {
 
     /// Without a number of changes, the entry is that of the start.
     fn push_entry(&mut self, revision: Revision, time_ms: u64, change_count: Option<u64>) {
+        let prepared_for_ms = self.origin.prepared_ms.map_or(0, |prepared_ms| time_ms.saturating_sub(prepared_ms));
         let entry = match change_count {
-            Some(change_count) => Entry { time_ms, author: &self.origin.author, change_count, transaction: self.origin.transaction },
-            None => Entry { time_ms, author: &Author::Unknown, change_count: 0, transaction: None },
+            Some(change_count) => {
+                Entry { time_ms, author: &self.origin.author, change_count, transaction: self.origin.transaction, prepared_for_ms }
+            }
+            None => Entry { time_ms, author: &Author::Unknown, change_count: 0, transaction: None, prepared_for_ms: 0 },
         };
 
         let number = block_number(revision);

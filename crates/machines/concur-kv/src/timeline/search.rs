@@ -47,9 +47,10 @@ impl Timeline {
         Some(self.to_info(revision, entry))
     }
 
-    fn to_info(&self, revision: Revision, Entry { time_ms, author, change_count, transaction }: Entry<'_>) -> RevisionInfo {
+    fn to_info(&self, revision: Revision, entry: Entry<'_>) -> RevisionInfo {
+        let Entry { time_ms, author, change_count, transaction, prepared_for_ms } = entry;
         let has_erased_changes = self.marks.is_revision_marked(revision);
-        RevisionInfo { revision, time_ms, author: author.clone(), transaction, change_count, has_erased_changes }
+        RevisionInfo { revision, time_ms, author: author.clone(), transaction, prepared_for_ms, change_count, has_erased_changes }
     }
 
     /// The revisions that were current at a time; `None` if every entry is later.

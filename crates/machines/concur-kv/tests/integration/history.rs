@@ -191,8 +191,15 @@ fn resolved_part_has_the_author_who_prepared_it() {
         store.set("c", "v");
         let page = read_pages(&store.0, &lookup).unwrap();
         let transaction = Some(id);
-        let info =
-            RevisionInfo { revision: Revision(2), time_ms: START_MS, author, transaction, change_count: 2, has_erased_changes: false };
+        let info = RevisionInfo {
+            revision: Revision(2),
+            time_ms: START_MS,
+            author,
+            transaction,
+            prepared_for_ms: 0,
+            change_count: 2,
+            has_erased_changes: false,
+        };
         assert_eq!(page.revisions, [info]);
         assert_eq!(page.prepared, []);
     }

@@ -176,7 +176,7 @@ impl Model {
         let count = |versions: &[KeyValue]| versions.iter().filter(|version| version.mod_revision == revision).count() as u64;
         let change_count = self.keys.values().map(|key| count(&key.versions[key.purged_count..])).sum();
         let has_erased_changes = self.keys.values().any(|key| count(&key.versions[..key.purged_count]) > 0);
-        Some(RevisionInfo { revision, time_ms, author, transaction: None, change_count, has_erased_changes })
+        Some(RevisionInfo { revision, time_ms, author, transaction: None, prepared_for_ms: 0, change_count, has_erased_changes })
     }
 
     /// A watch and a read at a revision miss nothing that was ever written, or else fail as compacted.

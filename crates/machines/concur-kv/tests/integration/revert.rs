@@ -223,6 +223,39 @@ fn atomic_revert_keeps_the_total_and_every_kept_change() {
 }
 
 #[test]
+fn late_part_is_kept_if_another_part_of_its_transaction_may_be_compacted() {
+    for (is_compacted_before, action) in [(false, RevertAction::KeepWiderTransaction), (true, RevertAction::Delete)] {
+        let mut world = World::new(0);
+        let keys = [bytes("app/0"), bytes("app/1")];
+        let home = shard_of(&keys[0]);
+        let compact_home = |world: &mut World| {
+            let filler = world.put(bytes("log/0"), 0);
+            world.write("teller", vec![filler]);
+            world.compact(home);
+        };
+        if is_compacted_before {
+            compact_home(&mut world);
+            world.now_ms += 60_000;
+        }
+        let writes = keys.iter().map(|key| world.put(key.clone(), 0)).collect();
+        world.write("deployer", writes);
+        if !is_compacted_before {
+            compact_home(&mut world);
+        }
+
+        world.now_ms += 60_000;
+        world.resolve_all();
+        world.restart(shard_of(&keys[1]));
+        let mut revert = Revert { seed: 0, world, range_end: bytes("app0"), user: None, bounds: Vec::new(), failed_guard_count: 0 };
+        for shard in 0..SHARD_COUNT {
+            let bounds = [HistoryBound::Oldest, HistoryBound::Latest].map(|bound| revert.resolve(shard, bound).unwrap());
+            revert.bounds.push(bounds.into());
+        }
+        assert!(revert.run_atomically().examples(action).any(|key| *key == keys[1]), "{action:?}");
+    }
+}
+
+#[test]
 fn revert_per_key_undoes_every_selected_change_and_no_other() {
     let mut total = RevertSummary::default();
     for mut revert in (0..SEED_COUNT).filter_map(Revert::start) {

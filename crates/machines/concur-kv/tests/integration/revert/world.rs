@@ -267,17 +267,21 @@ impl World {
         self.apply(shard, &ErasureCommand::Purge(u64::MAX).encode());
     }
 
-    fn restart(&mut self, shard: usize) {
+    pub(super) fn restart(&mut self, shard: usize) {
         let kv = &self.shards[shard];
         let restarted = Kv::from_state_entries(kv.config(), &mut kv.state_entries()).unwrap();
         self.shards[shard] = restarted;
+    }
+
+    pub(super) fn compact(&mut self, shard: usize) {
+        self.apply(shard, &Command::Compact { revision: self.shards[shard].revision() }.to_bytes());
     }
 
     fn setting_key(&mut self) -> Bytes {
         bytes(&format!("app/{}", self.rng.below(SETTING_COUNT)))
     }
 
-    fn put(&mut self, key: Bytes, number: i64) -> Op {
+    pub(super) fn put(&mut self, key: Bytes, number: i64) -> Op {
         self.counter += 1;
         Put::new(key, format!("{number}#{}", self.counter)).into()
     }
@@ -287,7 +291,7 @@ impl World {
         self.versions.get(key)?.last()?.value.clone()
     }
 
-    fn write(&mut self, user: &'static str, writes: Vec<Op>) {
+    pub(super) fn write(&mut self, user: &'static str, writes: Vec<Op>) {
         let mut parts: Vec<Part> = Vec::new();
         for op in writes {
             let shard = shard_of(written_key(&op));
