@@ -77,7 +77,7 @@ pub(crate) struct AddRouteArgs {
     /// Prefix of the route's keys, which may not overlap another route's; '' for all keys
     #[arg(value_name = "PREFIX")]
     route: OsString,
-    /// Number of shards, from 1 to 256; it cannot be changed later
+    /// Number of shards, from 1 to 256; `concur apply` can later grow it to a multiple
     #[arg(long, env = "CONCUR_SHARDS", value_name = "COUNT")]
     shards: u32,
     /// Consensus strategy (see `concur strategy list`) [default: Raft]
@@ -270,8 +270,10 @@ impl ConfirmedArgs {
         let (Self { name, yes, progress }, mut recoveries, mut warnings, mut errors) = (&self, Vec::new(), Vec::new(), Vec::new());
         let admin = progress.request.admin()?;
         let listing = admin.list().await?;
-        let shards =
-            require_keyspace(&listing, name)?.shards().filter(|shard| listing.namespace(shard).is_some_and(|it| it.outage.is_some()));
+        // A closed child needs its parent, and a growth needs its children.
+        let shards = require_keyspace(&listing, name)?
+            .shards_with_hidden()
+            .filter(|shard| listing.namespace(shard).is_some_and(|it| it.outage.is_some()));
         let shards = Vec::from_iter(shards);
         admin.check_quorums_lost(&shards).await?;
         let mut view = listing.clone();
@@ -307,7 +309,7 @@ impl ConfirmedArgs {
     async fn release(self) -> CliResult {
         let (Self { name, progress, .. }, admin) = (&self, self.progress.request.admin()?);
         let mut view = admin.list().await?;
-        let shards = require_keyspace(&view, name)?.shards().filter_map(|shard| view.namespace(shard));
+        let shards = require_keyspace(&view, name)?.shards_with_hidden().filter_map(|shard| view.namespace(shard));
         let shards = Vec::from_iter(shards.filter(|shard| !shard.former_holders.is_empty()).map(|shard| shard.name.clone()));
         self.confirm(shards.len(), "former copies")?;
         for shard in &shards {

@@ -2701,7 +2701,7 @@ type Cluster struct {
 	// A hash of everything that operators decide; 0 below feature level 7. The planner's moves do not change it. A request with an
 	// `intent_id` fails with CONFLICT unless the cluster still has that one. Earlier releases ignore the field, so never send 0.
 	IntentId uint64 `protobuf:"varint,13,opt,name=intent_id,json=intentId,proto3" json:"intent_id,omitempty"`
-	// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+	// The responding node's `lead`, `quota_bytes` and `history_ms` for the namespaces that set none.
 	DefaultSettings *Settings `protobuf:"bytes,14,opt,name=default_settings,json=defaultSettings,proto3" json:"default_settings,omitempty"`
 	// Whether the responding node was started with a list of nodes.
 	IsNodeList bool `protobuf:"varint,15,opt,name=is_node_list,json=isNodeList,proto3" json:"is_node_list,omitempty"`

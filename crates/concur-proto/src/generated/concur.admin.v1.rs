@@ -478,7 +478,7 @@ pub struct Cluster {
     /// `intent_id` fails with CONFLICT unless the cluster still has that one. Earlier releases ignore the field, so never send 0.
     #[prost(uint64, tag = "13")]
     pub intent_id: u64,
-    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    /// The responding node's `lead`, `quota_bytes` and `history_ms` for the namespaces that set none.
     #[prost(message, optional, tag = "14")]
     pub default_settings: ::core::option::Option<Settings>,
     /// Whether the responding node was started with a list of nodes.

@@ -2,6 +2,7 @@
 
 mod export;
 mod geography;
+mod growth;
 mod history;
 mod local_reads;
 mod retirement;
@@ -200,8 +201,8 @@ fn immutable_field_is_refused_at_its_line() {
     assert!(line_of(&moved, &refusal(&moved, &cluster(SHOP))).contains("oregon"));
 
     let sharded = format!("{SHOP}[[keyspace]]\nname = \"carts\"\n[[keyspace.route]]\nprefix = \"eu/\"\nshards = 2\n");
-    let resharded = edit(&sharded, "shards = 2", "shards = 4");
-    assert_eq!(line_of(&resharded, &refusal(&resharded, &cluster(&sharded))), "shards = 4");
+    let resharded = edit(&sharded, "shards = 2", "shards = 3");
+    assert_eq!(line_of(&resharded, &refusal(&resharded, &cluster(&sharded))), "shards = 3");
 }
 
 #[test]

@@ -45,7 +45,7 @@ pub struct ClusterView {
     /// A hash of everything that operators decide, for [`DirectoryRequest::if_unchanged`](crate::DirectoryRequest::if_unchanged). The
     /// planner's moves do not change it. It is 0 below feature level 7.
     pub intent_id: u64,
-    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    /// The responding node's `lead`, `quota_bytes` and `history_ms` for the namespaces that set none.
     pub default_settings: NamespaceSettings,
     /// Whether the responding node was started with a list of nodes.
     pub is_node_list: bool,
@@ -421,6 +421,12 @@ impl KeyspaceView {
     /// The namespaces of all its shards.
     pub fn shards(&self) -> impl Iterator<Item = &str> {
         self.routes.iter().flat_map(|route| &route.shards).map(String::as_str)
+    }
+
+    /// Like [`shards`](Self::shards), followed by the shards that its growths [hide](crate::GrowthView::hidden_shards).
+    pub fn shards_with_hidden(&self) -> impl Iterator<Item = &str> {
+        let growths = self.routes.iter().filter_map(|route| route.growth.as_ref());
+        self.shards().chain(growths.flat_map(crate::GrowthView::hidden_shards).map(String::as_str))
     }
 
     /// The route that has this prefix.

@@ -69,6 +69,11 @@ pub trait Kind: Send + Sync + 'static {
         None
     }
 
+    /// How long the node keeps the history of a group that sets no period, if it discards any by itself.
+    fn default_history_ms(&self) -> Option<u64> {
+        None
+    }
+
     /// The version of this program's machine, if its groups stop a member whose version is below the active one.
     fn machine_version(&self) -> Option<u32> {
         None
@@ -169,6 +174,11 @@ impl Kinds {
         self.0.iter().find_map(|(_, kind)| kind.quota_bytes())
     }
 
+    /// See [`Kind::default_history_ms`]. Only stores have a history.
+    pub(crate) fn default_history_ms(&self) -> Option<u64> {
+        self.0.iter().find_map(|(_, kind)| kind.history_ms())
+    }
+
     /// The announcements of the machines' versions. A group of the default kind names none.
     pub(crate) fn version_extensions(&self) -> Vec<String> {
         let mut extensions = Vec::new();
@@ -239,6 +249,8 @@ pub(crate) struct SealedCopy {
 pub(crate) trait AnyKind: Send + Sync {
     fn quota_bytes(&self) -> Option<u64>;
 
+    fn history_ms(&self) -> Option<u64>;
+
     fn version(&self) -> Option<u32>;
 
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
@@ -253,6 +265,10 @@ pub(crate) trait AnyKind: Send + Sync {
 impl<K: Kind> AnyKind for K {
     fn quota_bytes(&self) -> Option<u64> {
         self.default_quota_bytes()
+    }
+
+    fn history_ms(&self) -> Option<u64> {
+        self.default_history_ms()
     }
 
     fn version(&self) -> Option<u32> {

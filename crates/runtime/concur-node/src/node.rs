@@ -82,6 +82,7 @@ impl Node {
         let (directory_sender, local_copy) = watch::channel(None);
         let other_kinds = kinds.other_names();
         let default_quota_bytes = kinds.default_quota_bytes();
+        let default_history_ms = kinds.default_history_ms();
         config.extensions.insert([concur_directory::DEFAULT_KIND_PREFIX, kinds.name_of("")].concat());
         // Earlier releases have trees, and announce nothing.
         config.extensions.extend(other_kinds.iter().filter(|name| **name != "tree").map(|name| concur_directory::kind_extension(name)));
@@ -111,6 +112,7 @@ impl Node {
             other_kinds,
             custom_default_kind,
             default_quota_bytes,
+            default_history_ms,
             next_directory: watch::Sender::default(),
             #[cfg(feature = "serve")]
             recovery_lock: Default::default(),

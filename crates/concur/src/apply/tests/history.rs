@@ -54,6 +54,17 @@ fn only_shortening_or_removing_needs_consent() {
 }
 
 #[test]
+fn first_period_needs_consent_if_the_nodes_flag_keeps_more() {
+    let mut observed = cluster(SHOP);
+    observed.view.default_settings.history_ms = Some(26 * HOUR_MS);
+    let consents_for = |period| consents(&plan(&system(&shop_with_history(period)), &observed).unwrap());
+
+    assert_eq!(consents_for("25h"), ["clients:customers", "clients:default", "clients:orders"]);
+    assert_eq!(consents_for("26h"), [""; 0]);
+    assert!(plan(&system(SHOP), &observed).unwrap().changes.is_empty(), "the flag is no setting");
+}
+
+#[test]
 fn new_store_without_history_says_so_where_it_would_copy_the_default() {
     let recorded_ms = |text: &str| {
         let desired = system(&format!("{text}\n[[namespace]]\nname = \"new\"\nhistory = \"0s\"\n"));

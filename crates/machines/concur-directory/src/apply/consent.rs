@@ -1,7 +1,7 @@
 //! The risks of a change, and the consent that an operator gives for each by name.
 
 use super::spec::read_level;
-use crate::{DirectoryError, NamespaceSettings, format_period, local_reads_wait};
+use crate::{ClusterView, DirectoryError, NamespaceSettings, format_period, local_reads_wait};
 use concur_base::{Level, Remedy};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -208,6 +208,14 @@ pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &N
 
     let client_risks = reasons.into_iter().map(|reason| Risk { consent: Consent::Clients(name.into()), reason });
     client_risks.chain(opening_risk(name, changed)).collect()
+}
+
+/// The risk of a store's first `history`, if the responding node's flag keeps more.
+pub(super) fn first_history_risk(name: &str, view: &ClusterView, present: &NamespaceSettings, changed: &NamespaceSettings) -> Option<Risk> {
+    let flag_ms = view.default_settings.history_ms.filter(|_| present.history_period_ms().is_none())?;
+    let period = format_period(changed.history_period_ms().filter(|period_ms| *period_ms < flag_ms)?);
+    let reason = format!("{name} keeps {period} of history instead of what --auto-compaction-retention keeps, and discards the rest");
+    Some(Risk { consent: Consent::Clients(name.into()), reason })
 }
 
 /// Whether a read level gives every guarantee of another.

@@ -1,6 +1,6 @@
 //! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
 
-use super::consent::{opening_risk, residency_risks, scope_risk, setting_risks};
+use super::consent::{first_history_risk, opening_risk, residency_risks, scope_risk, setting_risks};
 use super::decline::Decline;
 use super::differences::{UNSET, changed_settings, describe_names, group_differences, immutable_values, new_values, setting_values};
 use super::geography::{
@@ -353,6 +353,7 @@ impl Planner<'_> {
             let changed = changed_settings(&present.settings, &goal.settings);
             let used_bytes = self.observation.used_bytes.get(&namespace.name).map(|bytes| bytes / part_count);
             change.add_risks(setting_risks(subject.name(), &present.settings, &changed, used_bytes));
+            change.add_risks(first_history_risk(subject.name(), view, &present.settings, &changed));
             settings = settings.or(&changed);
 
             let allowed_before = self.model.directory.allowed_regions(&namespace.spec.regions);

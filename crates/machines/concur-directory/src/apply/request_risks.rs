@@ -3,7 +3,7 @@
 //! A request to the directory is judged by its result: the listings before and after it are compared, and the moves that it starts are
 //! rehearsed. The moves that were under way already are no risk of the request, so repeating one needs no consent.
 
-use super::consent::{opening_risk, residency_risks, scope_risk, setting_risks};
+use super::consent::{first_history_risk, opening_risk, residency_risks, scope_risk, setting_risks};
 use super::decline::{decline_risk, first_decline};
 use super::differences::changed_settings;
 use super::growth::growth_risk;
@@ -94,7 +94,9 @@ fn client_risks(owner: &str, before: &Observation, old: &NamespaceView, new: &Na
     let default_quota_bytes = before.view.default_settings.quota_bytes.unwrap_or(u64::MAX);
     let present = DesiredGroup::of(&before.view, old, default_quota_bytes).settings;
     let desired = DesiredGroup::of(&before.view, new, default_quota_bytes).settings;
-    let mut risks = setting_risks(owner, &present, &changed_settings(&present, &desired), before.used_bytes.get(&old.name).copied());
+    let changed = changed_settings(&present, &desired);
+    let mut risks = setting_risks(owner, &present, &changed, before.used_bytes.get(&old.name).copied());
+    risks.extend(first_history_risk(owner, &before.view, &present, &changed));
 
     if let Some(scope) = old.txn_scope.as_ref().filter(|_| old.txn_scope != new.txn_scope) {
         risks.push(scope_risk(owner, scope));

@@ -287,7 +287,7 @@ pub struct AdminReply {
     /// The cluster's [feature level](Environment::feature_level). The encoding omits it and the next fields, because earlier releases decode
     /// that.
     pub feature_level: u32,
-    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    /// The responding node's `lead`, `quota_bytes` and `history_ms` for the namespaces that set none.
     pub default_settings: NamespaceSettings,
     /// Whether the responding node was started with a list of nodes.
     pub is_node_list: bool,

@@ -10,6 +10,7 @@ mod directory_recovery;
 mod erasure_trace;
 mod failure_domains;
 mod geography;
+mod growth_recovery;
 mod history;
 mod interrupted_recovery;
 mod keyspaces;

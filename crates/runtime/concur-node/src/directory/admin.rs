@@ -221,6 +221,7 @@ impl DirectoryHandle {
         reply.configured_settings = self.0.node.config.all_configured_settings().map(|(id, settings)| (present_id(id), settings)).collect();
         reply.default_settings.lead = Some(self.0.node.config.preferred_leaders.clone());
         reply.default_settings.quota_bytes = self.0.default_quota_bytes;
+        reply.default_settings.history_ms = self.0.default_history_ms;
         reply.is_node_list = self.0.node.config.listing.is_some();
         reply.wall_ms = self.0.node.clock.wall_clock_ms();
 
