@@ -10,7 +10,7 @@ use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
     Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part_size,
 };
-use concur_kv::{Kv, RangeAnswer, TXN_OPS_MAX, Txn};
+use concur_kv::{Kv, KvError, RangeAnswer, TXN_OPS_MAX, Txn};
 use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, describe_cross_command, describe_cross_reply, paced};
 use concur_node::DirectoryHandle;
 use concur_node::handle::{ClientId, Level};
@@ -74,6 +74,10 @@ impl Etcd {
             status = store.status(Level::Strong).await?;
         }
         if status.scope.is_none() && !request.get_ref().any_namespace {
+            // A parent leaves its scope before it is removed.
+            if self.store.serving_state().growth_phase().is_sealed() {
+                return Err(kv_error_status(KvError::ShardSplit));
+            }
             let refusal = cross_error_status(CrossError::NotInScope);
             // A store that was restored from a backup without the scope is about to join it again.
             let is_joining = directory.local_copy().is_some_and(|copy| copy.txn_scope(store.id.group).is_some());

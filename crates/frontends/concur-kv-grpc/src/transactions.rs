@@ -69,6 +69,11 @@ impl TransactionStore {
             }
             _ => return Err(kv_error_status(KvError::PermissionDenied)),
         };
+        // A sealed parent, which may have left its scope, takes no new locks. Its own reply says so, or has a commit's recorded outcome.
+        if self.handle.serving_state().growth_phase().is_sealed() {
+            return Ok(command.encode_at_level(account, self.id, level));
+        }
+
         let needs_scope = level < SNAPSHOT_LEVEL || !others.is_empty() || command.uses_fence();
         if needs_scope && self.check_scope(directory.local_copy(), &others).is_err() {
             let copy = directory.newest_copy().await;
