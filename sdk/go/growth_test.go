@@ -95,7 +95,8 @@ func TestCallsWithOutdatedRoutesFollowAGrowth(t *testing.T) {
 	ctx, all := g.ctx, clientv3.WithPrefix()
 	early, err := g.Get(ctx, "eu/", all)
 	check(t, err)
-	check(t, putAll(ctx, g.Keyspace, "eu/old/", "old"))
+	session := concur.WithReadToken(ctx, new(concur.ReadToken))
+	check(t, putAll(session, g.Keyspace, "eu/old/", "old"))
 	final, err := g.Get(ctx, "eu/", all)
 	check(t, err)
 	beforeGrowth := markTime(t)
@@ -119,6 +120,12 @@ func TestCallsWithOutdatedRoutesFollowAGrowth(t *testing.T) {
 				}
 				return tx.Put(prefix, entries[growingKeyCount-1].Value)
 			}))
+		},
+		"read token": func(t *testing.T, outdated *concur.Keyspace, prefix string) {
+			check(t, errorOf(outdated.Put(session, prefix, "")))
+			result, err := g.Get(concur.WithLevel(session, concur.Causal), prefix)
+			check(t, err)
+			expectCount(t, result.Count, nil, 1)
 		},
 		"range": func(t *testing.T, outdated *concur.Keyspace, _ string) {
 			result, err := outdated.Get(ctx, "eu/old/", all)

@@ -132,7 +132,7 @@ def test_writes_with_outdated_routes_are_applied_once(growth, open_outdated, adm
     open_outdated(growth).put(f"{prefix}put", "")
     open_outdated(growth).put(f"{prefix}ttl", "", ttl=3600)
     assert open_outdated(growth).txn([Compare.version(f"{prefix}txn", "==", 0)], [Put(f"{prefix}txn", "")])
-    assert open_outdated(growth).txn(success=[Range(KEYS[0]), *(Put(key, "") for key in spread[:4])]).reads[0].count == 1
+    assert open_outdated(growth).txn(success=iter([Range(KEYS[0]), *(Put(key, "") for key in spread[:4])])).reads[0].count == 1
     run_function(open_outdated(growth), lambda txn: [txn.put(key, txn.get(KEYS[1])) for key in spread[4:]])
     assert [item.version for item in admin.keyspace(growth.name).range(prefix=prefix)] == [1] * 11
 

@@ -267,13 +267,16 @@ class Keyspace:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
         return await run_function([self], function)
 
-    @_following_growth
     async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Range | Put | Delete] = ()) -> KeyspaceTxnResult:
         """Runs the reads and then the writes at one instant, if all comparisons hold.
 
         Across shards it has the cost and errors of `transact`. Leased keys, such as those of a lock's `guard`, may be in only one shard.
         """
-        txn = Txn(compare, success)
+        # An iterator among the arguments would be empty in a repetition.
+        return await self._run_txn(Txn(compare, success))
+
+    @_following_growth
+    async def _run_txn(self, txn: Txn) -> KeyspaceTxnResult:
         steps = _check_operations(txn.success)
         whole_spans = [step_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare]
         splits = await self._shards.split(whole_spans, confirmed=True)
@@ -295,7 +298,7 @@ class Keyspace:
         if result and not txn.is_read_only():
             await self._check_written_routes(whole_spans, splits)
         elif await self._shards.split(whole_spans, confirmed=True) != splits:
-            return await self.txn(txn.compare, steps)
+            return await self._run_txn(txn)
         if not result or len(result.reads) < len(parts):
             return KeyspaceTxnResult(result.succeeded, None, result.pending)
         queries = [(step, spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Range)]
