@@ -2,6 +2,7 @@
 
 mod apply;
 mod apply_geography;
+mod apply_growth;
 mod audit;
 mod bootstrap;
 mod conditional;
@@ -10,6 +11,7 @@ mod directory_recovery;
 mod erasure_trace;
 mod failure_domains;
 mod geography;
+mod growth;
 mod growth_recovery;
 mod history;
 mod interrupted_recovery;
