@@ -41,7 +41,7 @@ impl ListingFile {
     /// Reads an input to its end. It may have several listings in a row.
     pub(crate) fn read(input: impl Read) -> io::Result<Self> {
         let spool = tempfile::tempfile().map_err(spool_error)?;
-        let mut parser = Parser { spool: BufWriter::new(&spool), counts: ListingCounts::default() };
+        let mut parser = Parser { spool: BufWriter::new(spool), counts: ListingCounts::default() };
         let text = BufReader::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input));
 
         let mut json = serde_json::Deserializer::from_reader(text);
@@ -55,8 +55,8 @@ impl ListingFile {
             }
         }
 
-        let Parser { spool: writer, counts } = parser;
-        writer.into_inner().map_err(|error| spool_error(error.into_error()))?;
+        let Parser { spool, counts } = parser;
+        let spool = spool.into_inner().map_err(|error| spool_error(error.into_error()))?;
         if counts.keys > 0 && counts.possibly_valueless == counts.keys {
             return Err(io::Error::other("an earlier release has printed it without any value; print it again, without --keys-only"));
         }
@@ -76,15 +76,15 @@ impl ListingFile {
 }
 
 /// Visits listings.
-struct Parser<'a> {
-    spool: BufWriter<&'a File>,
+struct Parser {
+    spool: BufWriter<File>,
     counts: ListingCounts,
 }
 
 /// Visits the keys of one listing, and returns their number.
-struct KeysVisitor<'a, 'b>(&'a mut Parser<'b>);
+struct KeysVisitor<'a>(&'a mut Parser);
 
-impl<'de> Visitor<'de> for &mut Parser<'_> {
+impl<'de> Visitor<'de> for &mut Parser {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -113,7 +113,7 @@ impl<'de> Visitor<'de> for &mut Parser<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for KeysVisitor<'_, '_> {
+impl<'de> DeserializeSeed<'de> for KeysVisitor<'_> {
     type Value = u64;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<u64, D::Error> {
@@ -121,7 +121,7 @@ impl<'de> DeserializeSeed<'de> for KeysVisitor<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for KeysVisitor<'_, '_> {
+impl<'de> Visitor<'de> for KeysVisitor<'_> {
     type Value = u64;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -138,7 +138,7 @@ impl<'de> Visitor<'de> for KeysVisitor<'_, '_> {
     }
 }
 
-impl Parser<'_> {
+impl Parser {
     fn add(&mut self, fields: &Map<String, Value>) -> Result<(), String> {
         let key = bytes_field(fields, "key")?.filter(|key| !key.is_empty()).ok_or("it has no key")?;
         let value = bytes_field(fields, "value")?.ok_or("it has no value; print the keys again, without --keys-only")?;
