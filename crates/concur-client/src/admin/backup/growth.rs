@@ -2,8 +2,8 @@
 //!
 //! A sealed parent and a closed child refuse to be cut or saved. A backup that has met one starts again with the new shards.
 
-use crate::directory::{ClusterView, RouteView};
-use concur_directory::GrowthStage;
+use crate::directory::ClusterView;
+use concur_directory::{GrowthStage, RouteView};
 use std::collections::BTreeSet;
 
 /// The children before a switch, and the parents after it.

@@ -353,14 +353,14 @@ fn is_live(entry: &ManifestEntry, newest: &Manifest, retained: &[&impl Prunable]
     // A shard that has failed may have got this one's keys in a growth.
     let keyspace = keyspace_of_shard(&entry.name);
     let may_have_grown = keyspace.is_some() && newest.failed.keys().any(|name| keyspace_of_shard(name) == keyspace);
-    let is_removed = newest.is_whole_listing() && newest.omits(&entry.name) && !may_have_grown;
+    let is_removed = newest.is_whole_listing() && newest.omits(&entry.name);
     let is_good_successor = |later: &&ManifestEntry| later.name == entry.name && !later.is_same_namespace(entry) && is_flawless(later);
     let is_replaced = || {
         retained
             .iter()
             .any(|backup| backup.manifest().namespaces.iter().find(is_good_successor).is_some_and(|it| backup.has_intact_snapshot(it)))
     };
-    !is_removed && !is_replaced()
+    (!is_removed || may_have_grown) && !is_replaced()
 }
 
 /// Whether a backup has a good copy of each shard into which a growth has divided this one.
