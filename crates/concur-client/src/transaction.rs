@@ -22,6 +22,7 @@ pub(crate) use write_claims::WriteClaims;
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::keyspace::growth::may_be_replaced;
 use crate::store::Store;
 use crate::store::paging::read_in_pages;
 use calls::TICKET_REUSE_TIME;
@@ -127,15 +128,19 @@ impl Transaction {
         let started_at = Instant::now();
         let tickets = self.tickets(deadline).await?;
         let result = self.coordinate(&tickets, deadline).await;
-        // A recovery or a restore ends a store's tickets.
-        if matches!(result, Err(ClientError::Refused(_)))
-            && tickets.iter().any(|ticket| ticket.requested_at < started_at)
-            && let Ok(fresh) = self.tickets(deadline).await
-            && fresh.iter().zip(&tickets).any(|(fresh, old)| fresh.id.home != old.id.home)
-        {
-            return self.coordinate(&fresh, deadline).await;
+        if !matches!(result, Err(ClientError::Refused(_))) || tickets.iter().all(|ticket| ticket.requested_at >= started_at) {
+            return result;
         }
-        result
+
+        match self.tickets(deadline).await {
+            // A recovery or a restore ends a store's tickets.
+            Ok(fresh) if fresh.iter().zip(&tickets).any(|(fresh, old)| fresh.id.home != old.id.home) => {
+                self.coordinate(&fresh, deadline).await
+            }
+            // The other stores refuse a home that a growth has taken out of their scope, and cannot say why.
+            Err(error) if may_be_replaced(&error) => Err(error),
+            _ => result,
+        }
     }
 
     async fn tickets(&self, deadline: Instant) -> Result<Vec<Ticket>, ClientError> {

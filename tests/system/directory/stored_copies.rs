@@ -8,7 +8,7 @@ use concur_kv::{Account, Op, Put, Txn};
 use concur_testkit::{Cluster, CommandExt, TIMEOUT};
 
 /// The token of an unfinished target: a fingerprint of its source, and a counter.
-const TARGET_TOKEN: u64 = 0x5a3_12345_0000_0001;
+const TARGET_TOKEN: u64 = 0x5a31_2345_0000_0001;
 
 /// How far a copy got.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
