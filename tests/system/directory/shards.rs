@@ -1,7 +1,7 @@
 //! The shards of a keyspace, as clients without routing see them.
 
 use super::{Fleet, names};
-use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
+use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange, WatchCursor};
 use concur_testkit::{CommandExt, http};
 use serde_json::{Value, json};
 
@@ -49,6 +49,34 @@ fn routing_matches_the_vectors_of_the_other_languages() {
             row[0].split(' ').map(|shard| ShardRange { shard: shard.into(), key: bytes(&row[1]).into(), range_end: bytes(&row[2]).into() })
         });
         assert_eq!(map.split(&bytes(&rows[0][0]), &bytes(&rows[0][1])), Vec::from_iter(expected), "{case}");
+    }
+}
+
+#[test]
+fn cursors_are_inherited_as_in_the_vectors_of_the_other_languages() {
+    let vectors: Value = serde_json::from_str(include_str!("../../sdk/inheritance.json")).unwrap();
+    let to_route = |(prefix, generations): (&String, &Value)| {
+        let mut earlier_shards = Vec::from_iter(generations.as_array().unwrap().iter().map(names));
+        Route::new(prefix.clone(), earlier_shards.pop().unwrap()).with_earlier_shards(earlier_shards)
+    };
+    let map = KeyspaceMap::new(vectors["routes"].as_object().unwrap().iter().map(to_route).collect()).unwrap();
+    let shards_of = |shares: &[ShardRange]| Vec::from_iter(shares.iter().map(|share| share.shard.clone()));
+
+    for case in vectors["cases"].as_array().unwrap() {
+        let range = names(&case["range"]);
+        let mut cursor: WatchCursor = case["cursor"].as_str().unwrap().parse().unwrap();
+        let mut shares = map.split_for_cursor(range[0].as_bytes(), range[1].as_bytes(), &cursor);
+        assert_eq!(shards_of(&shares), names(&case["start"]), "{}", case["name"]);
+
+        for step in case["steps"].as_array().unwrap() {
+            let parent = shares.iter().find(|share| share.shard == step[0]).unwrap();
+            let children = map.children(parent);
+            assert_eq!(shards_of(&children), names(&step[1]), "{step}");
+
+            cursor.inherit(&parent.shard, children.iter().map(|child| child.shard.as_str()));
+            assert_eq!(cursor.to_string(), step[2], "{step}");
+            shares.extend(children);
+        }
     }
 }
 

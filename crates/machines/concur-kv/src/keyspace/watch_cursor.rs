@@ -45,6 +45,19 @@ impl WatchCursor {
         self.histories.insert(shard.into(), history);
     }
 
+    /// Replaces a shard by its [children](super::KeyspaceMap::children), once its watch has ended or it has been removed. Each child
+    /// gets its position, unless it has one. A child has a history of its own.
+    ///
+    /// A child opens at the revision after its parent's last, and is compacted to it. A position that lacks any of the parent's changes
+    /// therefore fails as compacted, and never skips them.
+    pub fn inherit<'a>(&mut self, parent: &str, children: impl IntoIterator<Item = &'a str>) {
+        self.histories.remove(parent);
+        let Some(position) = self.positions.remove(parent) else { return };
+        for child in children {
+            self.positions.entry(child.into()).or_insert(position);
+        }
+    }
+
     /// The shards that the cursor knows, sorted by name.
     pub fn shards(&self) -> impl Iterator<Item = &str> {
         self.positions.keys().map(String::as_str)

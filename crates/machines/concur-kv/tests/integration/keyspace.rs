@@ -24,6 +24,30 @@ fn shard_is_the_crc32_of_the_first_tag() {
 }
 
 #[test]
+fn grown_route_is_the_same_route_and_each_key_stays_with_a_child_of_its_shard() {
+    let shards = |name: &str, count: usize| Vec::from_iter((0..count).map(|index| format!("{name}{index}")));
+    let map_of = |route: Route| KeyspaceMap::new(vec![route]);
+    let before = map_of(Route::new("eu/", shards("a", 3))).unwrap();
+    let after = map_of(Route::new("eu/", shards("b", 12)).with_earlier_shards(vec![shards("a", 3)])).unwrap();
+
+    for key in (0..100).map(|number| format!("eu/{number}")) {
+        let parent = &before.split(key.as_bytes(), b"")[0];
+        assert!(after.has_replaced(&parent.shard));
+        assert_eq!(after.children(parent), after.split(key.as_bytes(), b""), "{key}");
+    }
+    assert!(!after.has_replaced("b0"));
+
+    let added_again = map_of(Route::new("eu/", shards("b", 12))).unwrap();
+    assert!(after.has_routes_of(&before, b"\0", b"\0"));
+    assert!(!added_again.has_routes_of(&before, b"\0", b"\0"));
+    assert!(!after.has_routes_of(&KeyspaceMap::default(), b"\0", b"\0"));
+
+    for earlier in [shards("a", 0), shards("a", 5), shards("b", 3)] {
+        assert!(map_of(Route::new("eu/", shards("b", 12)).with_earlier_shards(vec![earlier])).is_err());
+    }
+}
+
+#[test]
 fn split_sends_every_key_of_a_range_to_its_shard_and_no_other_key() {
     let keys: [&[u8]; 14] =
         [b"\0", b"a", b"eu", b"eu/", b"eu/a", b"eu/{a", b"eu/{a}", b"eu/{a}1", b"eu/{a~", b"eu/{b}", b"eu0", b"f", b"\xff", b"\xff\xff"];
