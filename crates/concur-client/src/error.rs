@@ -3,7 +3,7 @@
 pub(crate) mod texts;
 
 pub(crate) use concur_kv_api::error::{
-    ClientError, Failure, failure_in, history_ended, is_history_ended, is_restore_refusal, is_unknown_namespace, lock_lost,
+    ClientError, Failure, failure_in, history_ended, is_history_ended, is_restore_refusal, is_shard_split, is_unknown_namespace, lock_lost,
     own_write_conflict, write_applied,
 };
 
@@ -55,8 +55,8 @@ pub(crate) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
         Code::ResourceExhausted => ErrorClass::Busy,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unavailable,
-        // etcd uses this code for a certificate that names no user.
-        Code::FailedPrecondition if Cause::of(status) != Cause::UnknownUser => ErrorClass::WrongMember,
+        // etcd uses this code for a certificate that names no user, and every member of a replaced shard answers with it.
+        Code::FailedPrecondition if !matches!(Cause::of(status), Cause::UnknownUser | Cause::ShardSplit) => ErrorClass::WrongMember,
         Code::Aborted => ErrorClass::NoSession,
         Code::DataLoss => ErrorClass::HistoryMismatch,
         _ => ErrorClass::Permanent,

@@ -1,10 +1,13 @@
 //! [`Keyspace`]: one name over many stores.
 
 mod backend;
+pub(crate) mod growth;
 mod locks;
 mod names;
 mod pages;
 pub(crate) mod router;
+mod shard_handle;
+mod shard_watch;
 mod txn;
 mod watcher;
 
@@ -13,9 +16,9 @@ pub use pages::Pages;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::error::failure_in;
 use crate::retry::outage::retry_if_lazy;
-use crate::{ClientError, Level, Options, ReadOptions, Store};
+use crate::{Client, ClientError, Level, Options, ReadOptions, Store};
 use bytes::Bytes;
-use concur_kv::keyspace::WatchCursor;
+use concur_kv::keyspace::{ShardRange, WatchCursor};
 use concur_kv::{DeleteRange, DeleteReply, RangeAnswer, RangeQuery, Txn};
 use concur_kv_api::Listing;
 use concur_kv_api::backend::{Backend, MISMATCHED_REPLY, at_level, into_reads, listing};
@@ -34,6 +37,7 @@ use std::sync::Arc;
 ///   put, or else the one with leased keys. It may span 256 shards, and delete 4,096 keys in each. If it writes, only one shard may have keys
 ///   with ordinary leases. A conflict that lasts until the timeout is [`ClientError::NotDone`].
 /// - A watch includes the routes that are added later. It fails if a new route refuses it for about two minutes.
+/// - When a route grows to more shards, calls wait and are repeated, and watches continue. Locks and leases are lost once.
 ///
 /// # Examples
 ///
@@ -66,13 +70,16 @@ impl Keyspace {
 
     /// The shard of a key, for leases, caches, recipes and unrestricted transactions. Use it only for keys with the same route and tag.
     ///
+    /// When its route grows, its caches, services, observers and waits for locks move to the new shard. Its other calls then fail with
+    /// the [cause](ClientError::error_cause) `shard_split`, so call this method again for each use. That costs no request.
+    ///
     /// # Errors
     ///
     /// [`ClientError::Refused`] if the keyspace does not exist or has no route for the key, and [`ClientError::NotDone`] if no node answers.
     /// A [lazy](Options::lazy) client waits instead.
     pub async fn shard(&self, key: impl AsRef<[u8]>) -> Result<Store, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let find_shard = || self.router.with_shard(&key, |client| std::future::ready(Ok(Store::of(client))));
+        let find_shard = || self.router.with_shard(&key, |client| std::future::ready(Ok(self.shard_handle(client))));
         retry_if_lazy(&self.router.options, None, find_shard).await
     }
 
@@ -113,19 +120,37 @@ impl Keyspace {
 
         let (stores, prev_kv) = (self.router.stores(ranges.iter().map(|range| range.shard.clone()).collect()).await?, delete.prev_kv);
         let has_others = stores.len() > 1;
-        let calls = stores.into_iter().zip(ranges).map(|(store, range)| async move {
-            match store.send_delete(DeleteRange { key: range.key, range_end: range.range_end, prev_kv }).await {
-                Err(error) if has_others => Err(ClientError::Unknown(failure_in(format!("shard {}", range.shard), &error))),
-                result => result,
-            }
-        });
+        let calls = stores.into_iter().zip(ranges).map(|(store, share)| self.clone().delete_share(store, share, prev_kv, has_others));
         let mut total = DeleteReply::default();
-        for reply in try_join_all(calls.collect()).await? {
+        for reply in try_join_all(calls.collect()).await?.into_iter().flatten() {
             total.deleted += reply.deleted;
             total.prev_kvs.extend(reply.prev_kvs);
         }
         total.prev_kvs.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(total)
+    }
+
+    /// Deletes one shard's share, there or in its children. Only a share that was refused is repeated, so none is applied twice.
+    async fn delete_share(self, store: Store, share: ShardRange, prev_kv: bool, has_others: bool) -> Result<Vec<DeleteReply>, ClientError> {
+        let delete = |store: Store, share: ShardRange| async move {
+            store.send_delete(DeleteRange { key: share.key, range_end: share.range_end, prev_kv }).await
+        };
+        let result = match delete(store, share.clone()).await {
+            Ok(reply) => Ok(vec![reply]),
+            Err(error) => self.router.repeat_in_children(share.clone(), error, delete).await,
+        };
+
+        let has_others = has_others || self.router.cached_map().split(&share.key, &share.range_end).len() > 1;
+        match result {
+            Err(error) if has_others => Err(ClientError::Unknown(failure_in(format!("shard {}", share.shard), &error))),
+            result => result,
+        }
+    }
+
+    fn shard_handle(&self, client: Client) -> Store {
+        let mut store = Store::of(client);
+        store.keyspace = Some(self.clone());
+        store
     }
 
     async fn open_pages(&self, options: ReadOptions, range: &RangeQuery, page_keys: u32) -> Result<Pages, ClientError> {

@@ -5,9 +5,11 @@
 //! lease protects must check a [fencing token](crate::FencingToken).
 //!
 //! A lease belongs to the history of its grant. A restore or a recovery may bring it back, but its holder has lost it and no longer renews it.
+//! The same holds for the new shards of a growth, which get the leases of their keys.
 
 pub(crate) mod keep_alive;
 
+use crate::error::{is_history_ended, is_shard_split};
 use crate::{ClientError, KeepAlive, Store};
 use concur_kv::{Command, KvError, LeaseId, Reply};
 use std::time::Duration;
@@ -121,7 +123,7 @@ impl Lease {
     }
 
     /// Waits until the client no longer holds the lease: it expired or was revoked, no renewal succeeded in time, or the namespace
-    /// was restored or recovered.
+    /// was restored, recovered or replaced by a growth.
     pub async fn lost(&self) {
         self.wait_until_remaining(Duration::ZERO).await;
     }
@@ -179,10 +181,19 @@ impl Drop for Lease {
 }
 
 pub(crate) async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), ClientError> {
-    match store.execute(Command::LeaseRevoke { id }).await {
-        Ok(_) | Err(ClientError::Store(KvError::LeaseNotFound)) => Ok(()),
-        Err(error) => Err(error),
-    }
+    let revoke = |store: Store| async move {
+        match store.execute(Command::LeaseRevoke { id }).await {
+            Ok(_) | Err(ClientError::Store(KvError::LeaseNotFound)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    };
+    // After a growth, the lease would keep a lock from its next holder for a whole TTL.
+    store.in_self_or_children(revoke).await
+}
+
+/// Whether an error shows that the store in which a lease was granted has ended.
+pub(crate) fn ends_leases(error: &ClientError) -> bool {
+    is_history_ended(error) || is_shard_split(error)
 }
 
 async fn renew_until_lost(mut keep_alive: KeepAlive, expiry: watch::Sender<Duration>) {

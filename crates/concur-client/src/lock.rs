@@ -8,7 +8,7 @@ pub(crate) mod leader_loop;
 pub(crate) mod queue;
 
 use crate::error::{is_history_ended, log_denial};
-use crate::lease::{Lease, send_revoke};
+use crate::lease::{Lease, ends_leases, send_revoke};
 use crate::retry::outage::{retry_if_lazy, retry_until};
 use crate::watch::ResumingWatch;
 use crate::{ClientError, KeepAlive, Stamped, Store, Watch};
@@ -156,7 +156,8 @@ pub enum LockState {
     Lost,
 }
 
-/// A lock that is held until it is dropped, its lease is lost, one of its keys is deleted, or its namespace is restored or recovered.
+/// A lock that is held until it is dropped, its lease is lost, one of its keys is deleted, or its namespace is restored,
+/// recovered or replaced by a growth.
 ///
 /// # Examples
 ///
@@ -241,7 +242,7 @@ impl Lock {
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         let Some(txn) = self.sequencer.proclaim(Bytes::copy_from_slice(value.as_ref())) else { return Ok(false) };
         match self.bound_store().run_txn(txn).await {
-            Err(error) if is_history_ended(&error) => Ok(false),
+            Err(error) if ends_leases(&error) => Ok(false),
             result => Ok(result?.value.succeeded),
         }
     }
@@ -268,7 +269,7 @@ impl Contender {
         let Self { lease, mut cleanup } = self;
         lease.revoke().await?;
         if let Some(txn) = cleanup.txn.clone() {
-            cleanup.store.run_txn(txn).await?;
+            run_cleanup(&cleanup.store, &cleanup.name, &txn).await?;
         }
         cleanup.txn = None;
         Ok(())
@@ -279,6 +280,7 @@ impl Contender {
 #[derive(Debug)]
 struct Cleanup {
     store: Store,
+    name: Bytes,
     lease: LeaseId,
     txn: Option<Txn>,
 }
@@ -286,13 +288,19 @@ struct Cleanup {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         if let (Some(txn), Ok(runtime)) = (self.txn.take(), tokio::runtime::Handle::try_current()) {
-            let (store, lease) = (self.store.clone(), self.lease);
+            let store = self.store.clone();
+            let name = self.name.clone();
+            let lease = self.lease;
             runtime.spawn(async move {
                 send_revoke(&store, lease).await?;
-                store.run_txn(txn).await
+                run_cleanup(&store, &name, &txn).await
             });
         }
     }
+}
+
+async fn run_cleanup(store: &Store, name: &[u8], txn: &Txn) -> Result<(), ClientError> {
+    store.follow_growth(name, |store| async move { store.run_txn(txn.clone()).await.map(drop) }).await
 }
 
 impl Store {
@@ -333,11 +341,14 @@ impl Store {
     }
 
     pub(crate) async fn acquire_until(&self, name: &Bytes, options: &LockOptions, deadline: Option<Instant>) -> Result<Lock, LockError> {
+        let contend_in = |store: Self| async move {
+            match store.contend(name, options, deadline).await {
+                Err(LockError::Client(error)) => Err(error),
+                result => Ok(result),
+            }
+        };
         // Boxed, because its callers hold several of these futures.
-        Box::pin(self.contend(name, options, deadline)).await.map_err(|error| match error {
-            LockError::Client(error) => log_denied_keys(name, error).into(),
-            error => error,
-        })
+        Box::pin(self.follow_growth(name, contend_in)).await.map_err(|error| log_denied_keys(name, error))?
     }
 
     async fn contend(&self, name: &Bytes, options: &LockOptions, deadline: Option<Instant>) -> Result<Lock, LockError> {
@@ -353,7 +364,8 @@ impl Store {
         }
         loop {
             let claim = Claim::new(name.clone(), options.mode, lease.id());
-            let mut contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
+            let cleanup = Cleanup { store: self.clone(), name: name.clone(), lease: lease.id(), txn: claim.cleanup() };
+            let mut contender = Contender { cleanup, lease };
             let acquisition = match is_per_key {
                 true => Acquisition::without_queue(name.clone(), contender.lease.id()),
                 false => Acquisition::new(claim, options.value.clone()),
@@ -410,7 +422,7 @@ impl Store {
             permit = permit.or_else(|| HOLDER_PERMITS.try_acquire().ok());
             match self.held_until(&sequencer).await {
                 Ok(None) => return,
-                Err(error) if is_history_ended(&error) => return,
+                Err(error) if ends_leases(&error) => return,
                 _ if permit.is_none() => tokio::time::sleep(SLOW_POLL_INTERVAL).await,
                 Ok(Some((change, deletion))) if !is_per_key => tokio::select! {
                     () = wait_for_change(&self, change) => {}

@@ -5,6 +5,7 @@ pub(crate) mod cache;
 pub(crate) mod paging;
 pub(crate) mod undelete;
 
+use crate::Keyspace;
 use crate::client::Client;
 use crate::connection::scope::Scope;
 use crate::error::ClientError;
@@ -54,6 +55,8 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Store {
     client: Client,
+    /// The keyspace that has handed out this store as one of its shards.
+    pub(crate) keyspace: Option<Keyspace>,
 }
 
 impl Store {
@@ -63,7 +66,7 @@ impl Store {
     ///
     /// As for [`Client::open`].
     pub fn open(options: Options) -> Result<Self, ClientError> {
-        Ok(Self { client: Client::open(options)? })
+        Ok(Self { client: Client::open(options)?, keyspace: None })
     }
 
     /// The underlying client.
@@ -73,7 +76,7 @@ impl Store {
 
     pub(crate) fn of(client: Client) -> Self {
         client.inner.needs_built_in_kind.store(true, Relaxed);
-        Self { client }
+        Self { client, keyspace: None }
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -82,12 +85,12 @@ impl Store {
 
     /// See [`Client::bound`].
     pub(crate) fn bound(&self) -> Self {
-        Self { client: self.client.bound() }
+        Self { client: self.client.bound(), keyspace: None }
     }
 
     /// See [`Client::for_lock`].
     pub(crate) fn for_lock(&self, ttl: Duration) -> Self {
-        Self { client: self.client.for_lock(ttl) }
+        Self { client: self.client.for_lock(ttl), keyspace: None }
     }
 
     /// A client that shares only the auth token with this one.
@@ -100,7 +103,7 @@ impl Store {
             inner.auth.clone(),
         )?;
         client.inner.needs_built_in_kind.store(inner.needs_built_in_kind.load(Relaxed), Relaxed);
-        Ok(Self { client })
+        Ok(Self { client, keyspace: self.keyspace.clone() })
     }
 
     concur_kv_api::store_calls!(pub);

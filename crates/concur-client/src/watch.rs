@@ -249,9 +249,9 @@ impl ResumingWatch {
             // The membership check has failed, so the node has not seen the namespace's id.
             (Err(status), _) if self.namespace_id != 0 && Cause::of(&status) == Cause::UnknownNamespace => {
                 let name = &self.client.inner.options.namespace;
-                Status::not_found(format!(
+                Cause::UnknownNamespace.attach(Status::not_found(format!(
                     "the namespace `{name}` was removed during the watch, or replaced; read the keys again, and start a new watch"
-                ))
+                )))
             }
             (Err(status), _) => status,
             (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => end_cause(&reply).attach(Status::unavailable(&reply.ended)),
@@ -259,6 +259,10 @@ impl ResumingWatch {
                 end_cause(&reply).attach(Status::not_found(&reply.ended))
             }
             (Ok((reply, _)), _) if end_cause(&reply).needs_login() => end_cause(&reply).attach(Status::unauthenticated(&reply.ended)),
+            // A replaced shard refuses the read, and still has changes to deliver.
+            (Ok((first_reply, stream)), Err(status)) if Cause::of(&status) == Cause::ShardSplit => {
+                return Ok(Opening { first_reply, stream, history: None });
+            }
             // A member of an earlier release ends the watch if it lacks the quorum to verify the auth token.
             (Ok((reply, _)), Err(status)) if reply.ended.is_empty() || reply.ended == status.message() => status,
             (Ok((first_reply, stream)), response) => {

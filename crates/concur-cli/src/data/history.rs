@@ -8,7 +8,7 @@ use crate::terminal::output::{Format, OutputArgs, Table, escape_bytes, insert_by
 use bytes::Bytes;
 use clap::Args;
 use concur_base::helpers::prefix_end;
-use concur_client::kv::{Author, HistoryError, HistoryFilter};
+use concur_client::kv::{Author, HistoryFilter};
 use concur_client::{Change, ClientError, Keyspace, Store, admin};
 use concur_kv_api::backend::{self, Backend};
 use serde_json::{Map, Value, json};
@@ -165,8 +165,8 @@ impl NativeTarget {
     /// Gives the error of a call its exit code, and says where the history begins if a time is too old.
     pub(crate) async fn diagnose<T>(&self, result: Result<T, ClientError>) -> CliResult<T> {
         let start_time = match &result {
-            Err(ClientError::History { error: HistoryError::TooOld { oldest_ms }, .. }) => {
-                SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(*oldest_ms))
+            Err(ClientError::History { error, .. }) => {
+                error.oldest_ms().and_then(|oldest_ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(oldest_ms)))
             }
             _ => None,
         };

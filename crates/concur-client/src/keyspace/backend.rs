@@ -4,7 +4,7 @@ use super::router::{name_shard, split, try_join_history};
 use super::{Keyspace, txn, watcher};
 use crate::transaction::function::put_with_ttl;
 use crate::transaction::view::Source;
-use crate::{ClientError, Level, ReadOptions, Stamped, Store, Watch};
+use crate::{Client, ClientError, Level, ReadOptions, Stamped, Store, Watch};
 use bytes::Bytes;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange, WatchCursor};
 use concur_kv::{DeleteRange, DeleteReply, HistoryQuery, KeyValue, Put, PutReply, RangeQuery, Revision, Txn};
@@ -17,7 +17,15 @@ impl KeyValueStore for Keyspace {}
 impl Backend for Keyspace {
     fn send_get(&self, options: ReadOptions, query: RangeQuery) -> Response<'_, Stamped<Option<KeyValue>>> {
         Box::pin(async move {
-            self.router.with_shard(&query.key, |client| async { Store::of(client).send_get(options, query.clone()).await }).await
+            let query = &query;
+            let get = |client: Client| async move {
+                let store = self.shard_handle(client);
+                match store.send_get(options, query.clone()).await {
+                    Err(error) => Err(store.explain_compaction(query, error).await),
+                    result => result,
+                }
+            };
+            self.router.with_shard(&query.key, get).await
         })
     }
 
@@ -52,6 +60,8 @@ impl Backend for Keyspace {
 
     fn split_range(&self, key: Bytes, range_end: Bytes) -> Response<'_, Vec<ShardRange>> {
         Box::pin(async move {
+            // The queries cannot move to other shards, so they must not begin with routes from before a growth.
+            self.router.refresh().await?;
             let split_by = |map: Arc<KeyspaceMap>| std::future::ready(split(&map, &key, &range_end));
             self.router.with_confirmed_map(&[(&key, &range_end)], split_by).await
         })

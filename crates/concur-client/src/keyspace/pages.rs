@@ -1,5 +1,6 @@
 //! [`Pages`] drives a [`RangeMerge`]. Its requests grow beyond the caller's pages, so that a long read takes few rounds.
 
+use super::growth::may_be_replaced;
 use super::router::{Router, name_shard, refused, split, try_join_all};
 use crate::store::paging::{PAGE_BYTES_TARGET, PageSize, mean_entry_bytes};
 use crate::{ClientError, Level, ReadOptions, Stamped, Store};
@@ -38,7 +39,7 @@ impl Pages {
     /// # Errors
     ///
     /// As for [`Store::query`](crate::Store::query); calling again retries. [`KvError::Compacted`] if a shard's revision is gone,
-    /// and [`ClientError::Refused`] if it was restored.
+    /// as it is some minutes after a growth, and [`ClientError::Refused`] if the shard was restored.
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
         while self.merged.is_empty() {
             self.merged = self.merge.take_page().into();
@@ -46,7 +47,12 @@ impl Pages {
                 if self.merge.is_done() {
                     return Ok(None);
                 }
-                self.fetch().await?;
+                if let Err(error) = self.fetch().await {
+                    // A replaced shard serves its pages until it is removed, and its children lack those revisions.
+                    let has_grown = |map: &KeyspaceMap| self.map.shards().any(|shard| map.has_replaced(shard));
+                    self.router.await_routes(error, has_grown).await?;
+                    return Err(KvError::Compacted.into());
+                }
             }
         }
         let count = self.merged.len().min(self.page_keys);
@@ -169,6 +175,7 @@ async fn revalidate(store: Store, share: ShardRange, revision: Revision, history
     let answer = match store.query(Level::Strong, Query::Revalidate { key, range_end, revision }).await {
         // A member of release 0.1.2 cannot decode the query.
         Err(ClientError::Store(KvError::Malformed)) => return Ok(false),
+        Err(error) if may_be_replaced(&error) => return Ok(false),
         result => result.map_err(|error| name_shard(&shard, error))?.value,
     };
     let Answer::Range(answer) = answer else { return Err(MISMATCHED_REPLY) };

@@ -1,25 +1,26 @@
 //! `Router` caches a keyspace's routes, and keeps a client for each shard that has been used.
 //!
-//! A key's shard never changes, and no shard's name is reused. The routes are therefore fetched again only for a request that they do
-//! not cover, and when a shard no longer exists. Routes without any known shard belong to another keyspace of the same name.
+//! A shard's keys never change, and no shard's name is reused. The routes are therefore fetched again only for a request that they do
+//! not cover, and when a shard is [replaced](super::growth) or no longer exists. Routes without any known shard belong to another keyspace of the same name.
 //!
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
+use super::growth::may_be_replaced;
 use crate::access::auth_state::AuthState;
 use crate::access::shared_token::SharedToken;
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
 use crate::connection::scope::Scope;
-use crate::error::{failure_in, is_unknown_namespace};
+use crate::error::failure_in;
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
 use concur_base::Remedy;
 use concur_directory::PRIMARY_ALIAS;
+use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
-use concur_kv::{HistoryError, KvError};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::v1::MemberLocation;
 use std::collections::BTreeMap;
@@ -77,6 +78,15 @@ impl Router {
         self.locator.deadline()
     }
 
+    pub(crate) fn cached_map(&self) -> Arc<KeyspaceMap> {
+        self.lock().map.clone()
+    }
+
+    /// Asks another node for the routes next time.
+    pub(super) fn leave_locating_node(&self) {
+        self.locator.inner.fail_over(&self.locator.inner.members.current());
+    }
+
     /// Runs a request with the client of a key's shard.
     pub(crate) async fn with_shard<T, F>(&self, key: &Bytes, request: impl Fn(Client) -> F) -> Result<T, ClientError>
     where
@@ -113,9 +123,8 @@ impl Router {
 
     /// Whether a map still has every route of these ranges. A route that was added during a read may have half of a transaction.
     pub(crate) async fn is_current(&self, map: &KeyspaceMap, ranges: &[(&Bytes, &Bytes)]) -> Result<bool, ClientError> {
-        let compare = |current: Arc<KeyspaceMap>| async move {
-            Ok(ranges.iter().all(|(key, range_end)| current.split(key, range_end) == map.split(key, range_end)))
-        };
+        let compare =
+            |current: Arc<KeyspaceMap>| async move { Ok(ranges.iter().all(|(key, range_end)| current.has_routes_of(map, key, range_end))) };
         self.with_confirmed_map(ranges, compare).await
     }
 
@@ -129,20 +138,19 @@ impl Router {
         F: Future<Output = Result<T, ClientError>>,
     {
         let covers_ranges = |map: &KeyspaceMap| ranges.iter().all(|(key, range_end)| map.covers(key, range_end));
-        let map = self.lock().map.clone();
-        if covers_ranges(&map) {
-            match request(map).await {
-                Err(error) if is_unknown_namespace(&error) => {}
-                result => return result,
+        let mut map = self.cached_map();
+        loop {
+            if !covers_ranges(&map) {
+                // Even stale routes may cover the ranges, and then need no quorum.
+                map = Box::pin(self.refresh_with_quorum_if(|map| needs_quorum && !covers_ranges(map))).await?;
             }
+            let error = match request(map.clone()).await {
+                Err(error) if may_be_replaced(&error) => error,
+                result => return result,
+            };
+            let refused_map = map;
+            map = Box::pin(self.await_routes(error, |map| *map != *refused_map)).await?;
         }
-
-        // Even stale routes may cover the ranges, and then need no quorum.
-        let (mut map, is_confirmed) = Box::pin(self.fetch(false)).await?;
-        if needs_quorum && !is_confirmed && !covers_ranges(&map) {
-            (map, _) = Box::pin(self.fetch(true)).await?;
-        }
-        request(map).await
     }
 
     /// Fetches the routes from any node.
@@ -150,8 +158,20 @@ impl Router {
         Ok(self.fetch(false).await?.0)
     }
 
+    /// Fetches the routes from any node, and again from a quorum if that node's own copy is not enough.
+    pub(super) async fn refresh_with_quorum_if(
+        &self,
+        needs_quorum: impl Fn(&KeyspaceMap) -> bool,
+    ) -> Result<Arc<KeyspaceMap>, ClientError> {
+        let (map, is_confirmed) = self.fetch(false).await?;
+        if is_confirmed || !needs_quorum(&map) {
+            return Ok(map);
+        }
+        Ok(self.fetch(true).await?.0)
+    }
+
     /// Returns the routes, and whether a quorum has confirmed them during this call. Callers that wait together share one request.
-    async fn fetch(&self, needs_quorum: bool) -> Result<(Arc<KeyspaceMap>, bool), ClientError> {
+    pub(super) async fn fetch(&self, needs_quorum: bool) -> Result<(Arc<KeyspaceMap>, bool), ClientError> {
         let (requested_at, deadline) = (Instant::now(), self.locator.deadline());
         let mut refreshed_at = if needs_quorum { &self.quorum_refreshed_at } else { &self.refreshed_at }.lock().await;
         if *refreshed_at <= Some(requested_at) {
@@ -212,6 +232,7 @@ impl Router {
         let pb::LocateKeyspaceResponse { routes, is_stale, history, version, keyspace: _ } = response;
         let to_route = |route: &pb::RouteLocation| {
             Route::new(route.prefix.clone(), route.shards.iter().map(|shard| shard.namespace.clone()).collect())
+                .with_earlier_shards(route.earlier_routes.iter().map(|earlier| earlier.shards.clone()).collect())
         };
         let map = KeyspaceMap::new(routes.iter().map(to_route).collect()).map_err(|_| ClientError::Malformed("the keyspace's routes"))?;
         let to_member = |pb::MemberLocation { name, region, client_url, is_voter }| MemberLocation { name, region, client_url, is_voter };
@@ -229,13 +250,15 @@ impl Router {
         // An offline restore lowers the version.
         let is_later = !is_stale && cache.stored_at <= Some(requested_at);
         if is_later || (history, version) >= cache.version {
-            if !cache.members.is_empty() && !cache.members.keys().any(|shard| members.contains_key(shard)) {
+            let is_known = |shard: &String| members.contains_key(shard) || map.has_replaced(shard);
+            if !cache.members.is_empty() && !cache.members.keys().any(is_known) {
                 return Err(refused(format!(
                     "the keyspace `{}` has none of its shards left: it was removed or created again; open it again",
                     self.name
                 )));
             }
-            cache.clients.retain(|shard, _| members.contains_key(shard));
+            // Pages and watches still read from replaced shards.
+            cache.clients.retain(|shard, _| is_known(shard));
             (cache.map, cache.members) = (map.into(), members);
             (cache.version, cache.stored_at) = ((history, version), Some(Instant::now()));
         }
@@ -292,7 +315,7 @@ pub(crate) async fn try_join_history<T: Send + 'static>(
 }
 
 fn history_start_ms(error: &ClientError) -> Option<u64> {
-    if let ClientError::History { error: HistoryError::TooOld { oldest_ms }, .. } = error { Some(*oldest_ms) } else { None }
+    if let ClientError::History { error, .. } = error { error.oldest_ms() } else { None }
 }
 
 /// Runs calls in parallel, and returns their results in order. The first error cancels the rest.
@@ -311,6 +334,7 @@ pub(crate) async fn try_join_all<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use concur_kv::HistoryError;
 
     #[tokio::test]
     async fn time_that_is_too_old_names_the_history_that_begins_last() {

@@ -1,14 +1,15 @@
 //! A keyspace's watch consists of one watch per shard, and gains those of the routes that are added later.
 
-use super::router::{Router, name_shard, no_route, refused, try_join_all};
+use super::growth::may_be_replaced;
+use super::router::{Router, no_route, refused, try_join_all};
+use super::shard_watch::ShardWatch;
 use crate::error::failure_in;
-use crate::watch::ResumingWatch;
-use crate::watch::read_ahead::{BatchSender, ReadAhead, forward_batches};
+use crate::watch::read_ahead::{BatchSender, ReadAhead};
 use crate::{ClientError, Watch};
 use concur_kv::Revision;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange, WatchCursor};
 use concur_kv_api::backend::Batches;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -22,31 +23,47 @@ pub(super) async fn open(router: &Arc<Router>, watch: Watch) -> Result<(Batches,
     if watch.revision != Revision::CURRENT {
         return Err(refused("each shard of a keyspace has its own revisions; resume from a cursor instead"));
     }
-    let map = router.refresh().await?;
-    let shards = BTreeSet::from_iter(map.shards());
-    if let Some(shard) = watch.cursor.iter().flat_map(WatchCursor::shards).find(|shard| !shards.contains(shard)) {
+    let mut cursor = watch.cursor.clone().unwrap_or_default();
+    // The node's own routes may be from before a growth that the cursor has passed.
+    let map = router.refresh_with_quorum_if(|map| find_foreign_shard(map, &cursor).is_some()).await?;
+    if let Some(shard) = find_foreign_shard(&map, &cursor) {
         return Err(refused(format!(
             "the cursor names `{shard}`, which is not a shard of this keyspace; read the keys again, and start a new watch"
         )));
     }
-    let watches = open_shards(router, &map, &watch, &BTreeSet::new()).await?;
-    if watches.is_empty() {
+    let shares = match &watch.cursor {
+        Some(cursor) => map.split_for_cursor(&watch.key, &watch.range_end, cursor),
+        None => map.split(&watch.key, &watch.range_end),
+    };
+    if shares.is_empty() {
         return Err(no_route());
     }
 
-    let mut read_ahead = ReadAhead::new(watch.cursor.clone().unwrap_or_default());
-    let known_shards = watches.keys().cloned().collect();
-    for shard_watch in watches.into_values() {
-        read_ahead.add(shard_watch);
+    let watches = open_shares(router, &shares, &watch).await?;
+    for (share, opened) in shares.iter().zip(&watches) {
+        if opened.iter().all(|shard_watch| shard_watch.shard() != share.shard) {
+            cursor.inherit(&share.shard, opened.iter().map(ShardWatch::shard));
+        }
+    }
+    let mut read_ahead = ReadAhead::new(cursor);
+    for shard_watch in watches.into_iter().flatten() {
+        read_ahead.record_start(&shard_watch.stream);
+        read_ahead.spawn(|sender| shard_watch.forward(router.clone(), sender));
     }
     if !map.covers(&watch.key, &watch.range_end) {
-        read_ahead.spawn(|sender| follow_new_routes(router.clone(), watch, known_shards, sender));
+        read_ahead.spawn(|sender| follow_new_routes(router.clone(), watch, shares, sender));
     }
     Ok(read_ahead.finish())
 }
 
-/// Watches the shards of each new route, from their beginning.
-async fn follow_new_routes(router: Arc<Router>, watch: Watch, mut known_shards: BTreeSet<String>, sender: BatchSender) {
+/// A shard of the cursor that the keyspace never had.
+fn find_foreign_shard<'a>(map: &KeyspaceMap, cursor: &'a WatchCursor) -> Option<&'a str> {
+    let shards = BTreeSet::from_iter(map.shards());
+    cursor.shards().find(|shard| !shards.contains(shard) && !map.has_replaced(shard))
+}
+
+/// Watches the shards of each new route, from their beginning. The watches of the known shares follow their own routes' growths.
+async fn follow_new_routes(router: Arc<Router>, watch: Watch, mut known_shares: Vec<ShardRange>, sender: BatchSender) {
     let watch = watch.after(WatchCursor::default());
     let mut tasks = JoinSet::new();
     // The refusals by new routes since a shard was last added.
@@ -55,17 +72,30 @@ async fn follow_new_routes(router: Arc<Router>, watch: Watch, mut known_shards: 
         tokio::time::sleep(ROUTE_POLL_INTERVAL).await;
         // The shards report an outage or a removal themselves.
         let map = router.refresh().await.unwrap_or_default();
-        match open_shards(&router, &map, &watch, &known_shards).await {
+        let shares = new_shares(&map, &watch, &known_shares);
+        match open_shares(&router, &shares, &watch).await {
             Ok(watches) => {
-                for (shard, shard_watch) in watches {
-                    known_shards.insert(shard);
+                known_shares.extend(shares);
+                for shard_watch in watches.into_iter().flatten() {
                     refusal_count = 0;
-                    tasks.spawn(forward_batches(shard_watch, sender.clone()));
+                    tasks.spawn(shard_watch.forward(router.clone(), sender.clone()));
                 }
             }
             Err(error) => _ = sender.send(Err(new_route_error(error, &mut refusal_count))).await,
         }
     }
+}
+
+/// The shares that do not descend from a known one, in the oldest shards of their routes.
+fn new_shares(map: &KeyspaceMap, watch: &Watch, known_shares: &[ShardRange]) -> Vec<ShardRange> {
+    let mut known = WatchCursor::default();
+    for share in known_shares {
+        known.advance(&share.shard, Revision::EMPTY);
+    }
+
+    let mut shares = map.split_for_cursor(&watch.key, &watch.range_end, &known);
+    shares.retain(|share| known.start_revision(&share.shard).is_none());
+    shares
 }
 
 /// Counts a new route's refusals, and makes the first ones transient.
@@ -77,25 +107,17 @@ fn new_route_error(error: ClientError, refusal_count: &mut u32) -> ClientError {
     ClientError::NotDone(failure_in("a new route cannot be watched yet", &error))
 }
 
-/// Opens the watches of the shards that are not `known`.
-async fn open_shards(
-    router: &Router,
-    map: &KeyspaceMap,
-    watch: &Watch,
-    known: &BTreeSet<String>,
-) -> Result<BTreeMap<String, ResumingWatch>, ClientError> {
-    let mut ranges = map.split(&watch.key, &watch.range_end);
-    ranges.retain(|range| !known.contains(&range.shard));
-    let stores = router.stores(ranges.iter().map(|range| range.shard.clone()).collect()).await?;
-    let calls = stores.into_iter().zip(ranges).map(|(store, ShardRange { shard, key, range_end })| {
-        let mut watch = watch.clone();
-        (watch.key, watch.range_end) = (key, range_end);
-        async move {
-            let opened = ResumingWatch::open(store.client().clone(), watch).await.map_err(|error| name_shard(&shard, error))?;
-            Ok((shard, opened))
-        }
-    });
-    Ok(try_join_all(calls.collect()).await?.into_iter().collect())
+/// Opens the watches of some shares. Each share has one, or else those of the shards that have replaced it.
+async fn open_shares(router: &Arc<Router>, shares: &[ShardRange], watch: &Watch) -> Result<Vec<Vec<ShardWatch>>, ClientError> {
+    // This limits the concurrent logins.
+    if let Err(error) = router.stores(shares.iter().map(|share| share.shard.clone()).collect()).await
+        && !may_be_replaced(&error)
+    {
+        return Err(error);
+    }
+
+    let calls = shares.iter().map(|share| ShardWatch::open_or_inherit(router.clone(), share.clone(), watch.clone()));
+    try_join_all(calls.collect()).await
 }
 
 #[cfg(test)]

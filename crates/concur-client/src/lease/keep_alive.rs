@@ -6,8 +6,7 @@
 
 use crate::connection::members::NodeChannel;
 use crate::connection::nearest::{NearestMember, Route};
-use crate::error::is_history_ended;
-use crate::lease::now;
+use crate::lease::{ends_leases, now};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use concur_base::Wire;
@@ -196,7 +195,7 @@ impl KeepAlive {
 
 async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> {
     match store.execute(Command::LeaseRenew { ids: vec![id] }).await {
-        Err(error) if is_history_ended(&error) => Err(KvError::LeaseNotFound.into()),
+        Err(error) if ends_leases(&error) => Err(KvError::LeaseNotFound.into()),
         result => renewed_ttl_s(result?.value),
     }
 }

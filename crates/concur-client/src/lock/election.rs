@@ -29,7 +29,7 @@ impl LeaderObserver {
                 self.reported = Some(leader.clone());
                 return Ok(leader);
             }
-            wait_for_change(&self.store, wakeup).await;
+            wait_for_change(&self.store.present_shard(&self.name)?, wakeup).await;
         }
     }
 
@@ -74,8 +74,11 @@ impl Store {
     }
 
     async fn find_leader(&self, name: &Bytes) -> Result<(Option<Leader>, Wakeup), ClientError> {
-        self.check_single_shard(name).await?;
-        self.search_leader(name).await.map_err(|error| log_denied_keys(name, error))
+        let search_in = |store: Self| async move {
+            store.check_single_shard(name).await?;
+            store.search_leader(name).await.map_err(|error| log_denied_keys(name, error))
+        };
+        self.follow_growth(name, search_in).await
     }
 
     async fn search_leader(&self, name: &Bytes) -> Result<(Option<Leader>, Wakeup), ClientError> {

@@ -72,8 +72,10 @@ impl Service {
     /// As for [`Store::execute`], but a [lazy](crate::Options::lazy) client waits through an outage. [`ClientError::Refused`] if the name
     /// could span several shards of a keyspace. After a denial, the log names the instance's key.
     pub async fn register(&self, id: &str, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Registration, ClientError> {
-        let (store, key, value) = (self.store.clone(), self.instances.child(id), Bytes::copy_from_slice(value.as_ref()));
-        let (lease, revision) = retry_if_lazy(store.options(), None, || self.add_instance(&key, &value, ttl)).await?;
+        let key = self.instances.child(id);
+        let value = Bytes::copy_from_slice(value.as_ref());
+        let add = || self.store.follow_growth(&key.key, |store| self.add_instance(store, &key, &value, ttl));
+        let (store, lease, revision) = retry_if_lazy(self.store.options(), None, add).await?;
         let (error_sender, last_error) = watch::channel(None);
         let (stop, stopped) = oneshot::channel();
         let registrar = Registrar { store, key, value, ttl, lease, previous_lease: None, last_error: error_sender };
@@ -96,17 +98,24 @@ impl Service {
         Ok(Discovery { last_good, last_error, stale_after, task: tokio::spawn(self.clone().follow(sender, error_sender, read_interval)) })
     }
 
-    async fn add_instance(&self, key: &Keys, value: &Bytes, ttl: Duration) -> Result<(Lease, Revision), ClientError> {
-        self.store.check_single_shard(self.instances.encoded_name()).await?;
-        let lease = self.store.lease(ttl).await?;
-        let result = self.store.run_txn(always(vec![key.put(value.clone(), lease.id())])).await;
+    async fn add_instance(&self, store: Store, key: &Keys, value: &Bytes, ttl: Duration) -> Result<(Store, Lease, Revision), ClientError> {
+        store.check_single_shard(self.instances.encoded_name()).await?;
+        let lease = store.lease(ttl).await?;
+        let result = store.run_txn(always(vec![key.put(value.clone(), lease.id())])).await;
         let reply = result.map_err(|error| log_denied_key(key, error))?;
-        Ok((lease, reply.value.revision))
+        Ok((store, lease, reply.value.revision))
     }
 
     async fn read(&self) -> Result<Reading, ClientError> {
         let sent_at = now();
-        let result = self.store.run_strong_range(self.instances.query()).await;
+        let read_in = |store: Store| async move {
+            // A name without a tag had all its instances in one shard only until the growth.
+            if store.namespace_name() != self.store.namespace_name() {
+                store.check_single_shard(self.instances.encoded_name()).await?;
+            }
+            store.run_strong_range(self.instances.query()).await
+        };
+        let result = self.store.follow_growth(&self.instances.key, read_in).await;
         let answer = result.map_err(|error| self.instances.log_denied_prefix(error))?;
         Ok(Reading { instances: Arc::new(self.instances.values_by_id(&answer.kvs)), revision: answer.revision, sent_at })
     }
@@ -114,7 +123,9 @@ impl Service {
     async fn follow(self, last_good: watch::Sender<Reading>, last_error: watch::Sender<Option<ClientError>>, read_interval: Duration) {
         loop {
             let revision = last_good.borrow().revision;
-            let _ = tokio::time::timeout(read_interval, self.instances.wait_for_change(&self.store, revision)).await;
+            if let Ok(store) = self.store.present_shard(&self.instances.key) {
+                let _ = tokio::time::timeout(read_interval, self.instances.wait_for_change(&store, revision)).await;
+            }
             let result = self.read().await;
             last_error.send_replace(result.as_ref().err().cloned());
             match result {
@@ -251,8 +262,19 @@ impl Registrar {
         }
     }
 
-    /// Replaces a lost lease, and writes the key unless another registration has it. Returns the revision of its read.
+    /// Repairs the registration in the key's present shard. After a growth, the key stays there with the old lease until that is lost.
     async fn repair(&mut self, is_lease_missing: bool) -> Result<Revision, ClientError> {
+        loop {
+            self.store = self.store.present_shard(&self.key.key)?;
+            match self.repair_in_store(is_lease_missing).await {
+                Ok(revision) => return Ok(revision),
+                Err(error) => self.store.await_replacement(error).await?,
+            }
+        }
+    }
+
+    /// Replaces a lost lease, and writes the key unless another registration has it. Returns the revision of its read.
+    async fn repair_in_store(&mut self, is_lease_missing: bool) -> Result<Revision, ClientError> {
         if is_lease_missing || !self.lease.is_held() {
             let lease = self.store.lease(self.ttl).await?;
             self.previous_lease = Some(std::mem::replace(&mut self.lease, lease));

@@ -17,6 +17,7 @@ use crate::retry::retry_pushback;
 use crate::session::succession::Succession;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
+use concur_proto::metadata::NOT_APPLIED;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
@@ -297,10 +298,15 @@ impl<'c> MemberFailover<'c> {
 
         let delay = state.backoff(self.client.options.backoff_min, self.client.options.backoff_max);
         let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
-        if delay >= self.remaining_time() || !self.client.retry_budget.try_withdraw() {
+        if delay >= self.remaining_time() || !(self.may_be_closed_shard(status) || self.client.retry_budget.try_withdraw()) {
             return Err(self.final_failure(state));
         }
         Ok(delay)
+    }
+
+    /// All calls to a new shard wait until a growth opens it. Its refusals cost it no work, and must not use up the retry budget.
+    fn may_be_closed_shard(&self, status: &Status) -> bool {
+        self.client.shard_map.get().is_some() && Cause::of(status) == Cause::Unavailable && status.metadata().contains_key(NOT_APPLIED)
     }
 
     /// What has replaced the namespace, if the member has rejected its id and the request may follow it.

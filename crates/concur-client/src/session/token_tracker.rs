@@ -101,12 +101,6 @@ impl TokenTracker {
         self.lock().namespace_ids.map(|(_, latest)| latest)
     }
 
-    /// The history of the latest response, unless the client has followed its namespace since.
-    pub(crate) fn latest_history(&self) -> Option<Epoch> {
-        let (token, group) = self.latest_response()?;
-        token.history_of(group)
-    }
-
     /// The token of the latest response, and the namespace's latest id.
     pub(crate) fn latest_response(&self) -> Option<(ReadToken, GroupId)> {
         let state = self.lock();

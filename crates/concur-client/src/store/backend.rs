@@ -7,7 +7,7 @@ use crate::transaction::function::put_with_ttl;
 use crate::transaction::function_run::record_plain_command;
 use crate::transaction::view::Source;
 use crate::watch::ResumingWatch;
-use crate::watch::read_ahead::ReadAhead;
+use crate::watch::read_ahead::{ReadAhead, forward_batches};
 use concur_base::{Confirmation, Epoch, ReadOptions, Wire};
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{Answer, Command, LeaseId, Put, Query, Reply, Revision};
@@ -54,7 +54,9 @@ impl SingleStore for Store {
 
     async fn run_watch(&self, watch: Watch) -> Result<(Batches, WatchCursor), ClientError> {
         let mut read_ahead = ReadAhead::new(watch.cursor.clone().unwrap_or_default());
-        read_ahead.add(ResumingWatch::open(self.client.clone(), watch).await?);
+        let opened = ResumingWatch::open(self.client.clone(), watch).await?;
+        read_ahead.record_start(&opened);
+        read_ahead.spawn(|sender| forward_batches(opened, sender));
         Ok(read_ahead.finish())
     }
 }

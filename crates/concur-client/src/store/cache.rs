@@ -6,11 +6,13 @@
 //! was *sent*, and its age counts from then.
 //!
 //! A broken watch resumes after the cache's revision. If that revision is compacted, or the watch does not deliver the changes that a
-//! summary shows, the cache reloads the prefix and serves the old copy meanwhile. It also reloads after a restore or a recovery.
+//! summary shows, the cache reloads the prefix and serves the old copy meanwhile. It also reloads after a restore or a recovery, and
+//! from the new shard after a growth.
 //!
 //! The cache never evicts: a missing key does not exist. If the prefix outgrows the size limit, the cache fails permanently.
 
 use crate::error::{history_ended, is_history_ended};
+use crate::keyspace::growth::may_be_replaced;
 use crate::lease::now;
 use crate::retry::backoff;
 use crate::retry::outage::retry_if_lazy;
@@ -19,7 +21,7 @@ use crate::store::paging::PagedRead;
 use crate::watch::ResumingWatch;
 use crate::{Change, ClientError, Store, Watch};
 use bytes::Bytes;
-use concur_base::{Epoch, Level};
+use concur_base::Level;
 use concur_kv::{KvError, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
 use concur_kv_api::backend::SingleStore;
 use std::collections::BTreeMap;
@@ -87,8 +89,8 @@ pub struct Cache {
     options: CacheOptions,
     timeout: Duration,
     state: watch::Receiver<CacheState>,
-    /// The history that the caller's store has seen last.
-    store_history_epoch: watch::Receiver<Epoch>,
+    /// The caller's store, which knows the history of the caller's writes.
+    store: Store,
     updater: JoinHandle<()>,
 }
 
@@ -105,26 +107,29 @@ impl Store {
         if options.staleness_max.is_zero() || options.bytes_max == 0 {
             return Err(ClientError::Options("`staleness_max` and `bytes_max` must be greater than zero".into()));
         }
-        let (prefix, client_options) = (Bytes::copy_from_slice(prefix.as_ref()), &self.client().inner.options);
-        self.check_whole_prefix(&prefix)?;
+        let prefix = Bytes::copy_from_slice(prefix.as_ref());
+        Box::pin(self.follow_growth(&prefix, |store| store.open_cache(prefix.clone(), options.clone()))).await
+    }
+
+    async fn open_cache(self, prefix: Bytes, options: CacheOptions) -> Result<Cache, ClientError> {
+        let client_options = self.options();
+        self.check_whole_range(&RangeQuery::prefix(&prefix))?;
         let (sender, state) = watch::channel(CacheState::default());
         let updater =
             CacheUpdater { store: self.open_sibling()?, range: RangeQuery::prefix(&prefix), options: options.clone(), state: sender };
         let watcher = retry_if_lazy(client_options, None, || updater.connect(NextStep::Reload)).await?;
 
-        let store_history_epoch = self.client().inner.token_tracker.watch_history();
         let load_started_at = state.borrow().confirmed_at;
         let updater = tokio::spawn(updater.run(watcher));
-        let cache = Cache { prefix, options, timeout: client_options.timeout, state, store_history_epoch, updater };
+        let cache = Cache { prefix, options, timeout: client_options.timeout, state, store: self, updater };
         cache.confirm_after_slow_load(load_started_at).await?;
         Ok(cache)
     }
 
-    fn check_whole_prefix(&self, prefix: &Bytes) -> Result<(), ClientError> {
+    fn check_whole_range(&self, RangeQuery { key, range_end, .. }: &RangeQuery) -> Result<(), ClientError> {
         let Some(map) = self.client().inner.shard_map.get() else { return Ok(()) };
-        let RangeQuery { key, range_end, .. } = RangeQuery::prefix(prefix);
-        let is_only_shard = matches!(&map.split(&key, &range_end)[..], [only] if only.shard == self.client().namespace());
-        if is_only_shard && map.covers(&key, &range_end) {
+        let is_only_shard = matches!(&map.split(key, range_end)[..], [only] if only.shard == self.client().namespace());
+        if is_only_shard && map.covers(key, range_end) {
             return Ok(());
         }
         Err(ClientError::Refused(
@@ -169,7 +174,7 @@ impl Cache {
     pub async fn wait_for(&self, revision: Revision) -> Result<(), ClientError> {
         let mut state = self.state.clone();
         // After an offline restore, the copy from before it may have a higher revision.
-        let store_epoch = *self.store_history_epoch.borrow();
+        let store_epoch = *self.store.present_shard(&self.prefix)?.client().inner.token_tracker.watch_history().borrow();
         let has_reached = |state: &CacheState| state.revision >= revision && state.history().is_none_or(|it| it.epoch >= store_epoch);
         match timeout(self.timeout, state.wait_for(|state| state.error.is_some() || has_reached(state))).await {
             Ok(Ok(state)) => state.error.clone().map_or(Ok(()), Err),
@@ -227,8 +232,8 @@ enum NextStep {
 }
 
 impl CacheUpdater {
-    async fn run(self, first_watcher: ResumingWatch) {
-        let client_options = self.store.options();
+    async fn run(mut self, first_watcher: ResumingWatch) {
+        let client_options = self.store.options().clone();
         let mut connection = Ok(first_watcher);
         let mut step = NextStep::Resume;
         let mut failure_count = 0_u32;
@@ -238,6 +243,10 @@ impl CacheUpdater {
             let outcome = match connection {
                 Ok(watcher) => self.follow_watch(watcher).await,
                 Err(error) => Err(error),
+            };
+            let outcome = match outcome {
+                Err(error) if may_be_replaced(&error) => self.move_to_child(error).await,
+                outcome => outcome,
             };
             failure_count = if self.state.borrow().confirmed_at > confirmed_at { 0 } else { failure_count.saturating_add(1) };
 
@@ -253,6 +262,17 @@ impl CacheUpdater {
             connection = self.connect(step).await;
         };
         self.state.send_replace(CacheState { error: Some(error), ..CacheState::default() });
+    }
+
+    /// Moves to the shard that has the prefix after a growth. Any other error is returned as it is.
+    async fn move_to_child(&mut self, error: ClientError) -> Result<NextStep, ClientError> {
+        self.store.await_replacement(error).await?;
+        let child = self.store.present_shard(&self.range.key)?;
+        child.check_whole_range(&self.range)?;
+        self.store = child.open_sibling()?;
+        // The routes have shown that the child continues the entries. Its history does not compare with its parent's.
+        self.state.send_modify(|state| state.source = None);
+        Ok(NextStep::Reload)
     }
 
     async fn connect(&self, step: NextStep) -> Result<ResumingWatch, ClientError> {

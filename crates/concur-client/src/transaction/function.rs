@@ -5,10 +5,11 @@ use super::calls::TICKET_REUSE_TIME;
 use super::driver::{Completion, Driver, nesting_error, new_age};
 use super::reservations::Reservations;
 use super::ticket::Ticket;
-use super::view::{RequiredLocks, RunRecord, Source, TransactionView};
+use super::view::{RequiredLocks, RunRecord, Source, TransactionView, lock_lost_if_replaced};
 use super::write_claims::WriteClaim;
 use crate::error::{lock_lost, own_write_conflict};
-use crate::keyspace::router::refused;
+use crate::keyspace::growth::may_be_replaced;
+use crate::keyspace::router::{Router, refused};
 use crate::transaction::function_run::{FunctionRun, invalidates_function, is_inside_function};
 use crate::{Client, ClientError, ErrorCause, Failure, Keyspace, Store};
 use concur_kv::cross_txn::{Age, Guard, StoreId};
@@ -96,6 +97,7 @@ where
         Runner { age: new_age(), deadline, turn: None, leased_store: None, claim: None, has_local_turn: false, home_revision: Revision(0) };
     let mut own_write_count = 0;
     loop {
+        let routes = if let Source::Keyspace(router) = &source { Some((router, router.cached_map())) } else { None };
         let run = FunctionRun::new(runner.turn.as_ref().map(Reservations::keys).unwrap_or_default());
         let record = Arc::new(Mutex::new(Some(RunRecord::default())));
         let view = TransactionView { source: source.clone(), deadline, run: run.clone(), record };
@@ -106,13 +108,27 @@ where
         let mut record = view.lock().take().unwrap_or_default();
         let locks = record.required_locks.take();
 
-        if Box::pin(runner.confirm(record, locks.as_ref().map(|locks| locks.store_id), result.is_ok())).await? {
-            return Ok((result, runner.home_revision));
-        }
+        // A run that has written in a parent and then read from its child has missed its own write. Its error proves nothing, and the
+        // validation of its reads would not show that.
+        let spans_growth = |router: &Router| record.parts.keys().any(|shard| router.cached_map().has_replaced(shard));
+        let is_void = result.is_err() && record.error.is_none() && routes.as_ref().is_some_and(|(router, _)| spans_growth(router));
+        let lock_store = locks.as_ref().map(|locks| locks.store_id);
+        let confirmation = if is_void { Ok(false) } else { Box::pin(runner.confirm(record, lock_store, result.is_ok())).await };
+        let refusal = match confirmation {
+            Ok(true) => return Ok((result, runner.home_revision)),
+            Ok(false) => None,
+            Err(error) if may_be_replaced(&error) => Some(error),
+            Err(error) => return Err(error),
+        };
+
         if let Some(RequiredLocks { store, check, .. }) = locks
-            && !store.txn(check).await?.succeeded
+            && !store.txn(check).await.map_err(lock_lost_if_replaced)?.succeeded
         {
             return Err(lock_lost());
+        }
+        if let Some(error) = refusal {
+            let Some((router, refused_map)) = routes else { return Err(error) };
+            Box::pin(router.await_routes(error, |map| *map != *refused_map)).await?;
         }
         own_write_count = if run.has_invalidated_itself() { own_write_count + 1 } else { 0 };
         if own_write_count == OWN_WRITE_ATTEMPTS_MAX {
@@ -221,7 +237,7 @@ impl Runner {
                 let message = "a function that writes may touch leased keys in only one namespace or shard";
                 Err(ClientError::Refused(Failure::new(ErrorCause::LeasedKey, message)))
             }
-            Err(ClientError::Refused(_)) if self.has_new_history(&parts).await => Ok(false),
+            Err(ClientError::Refused(_)) if self.has_new_history(&parts).await? => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -253,12 +269,15 @@ impl Runner {
         driver.run(coordinator).await
     }
 
-    async fn has_new_history(&self, parts: &[Part]) -> bool {
+    /// Fails if a store may have been replaced, which also makes the other stores refuse their parts.
+    async fn has_new_history(&self, parts: &[Part]) -> Result<bool, ClientError> {
         for Part { client, ticket, .. } in parts {
-            if client.ticket(Duration::MAX, true, self.deadline).await.is_ok_and(|fresh| fresh.id.home != ticket.id.home) {
-                return true;
+            match client.ticket(Duration::MAX, true, self.deadline).await {
+                Ok(fresh) if fresh.id.home != ticket.id.home => return Ok(true),
+                Err(error) if may_be_replaced(&error) => return Err(error),
+                _ => {}
             }
         }
-        false
+        Ok(false)
     }
 }

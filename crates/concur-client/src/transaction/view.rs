@@ -1,7 +1,8 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
 use super::ticket::Ticket;
-use crate::error::{is_unknown_namespace, lock_lost};
+use crate::error::lock_lost;
+use crate::keyspace::growth::may_be_replaced;
 use crate::keyspace::router::{Router, refused, split};
 use crate::transaction::function_run::FunctionRun;
 use crate::{Client, ClientError, Lock, Store};
@@ -57,6 +58,11 @@ pub(super) struct RequiredLocks {
     pub(super) check: Txn,
 }
 
+/// A lock ends with its shard.
+pub(super) fn lock_lost_if_replaced(error: ClientError) -> ClientError {
+    if may_be_replaced(&error) { lock_lost() } else { error }
+}
+
 impl TransactionView {
     /// The view of another store in the same transaction. The stores that a function uses must share a scope.
     #[must_use]
@@ -82,7 +88,7 @@ impl TransactionView {
         let keys = Vec::from_iter(keys.into_iter().map(|key| Bytes::copy_from_slice(key.as_ref())));
         match Box::pin(self.prefetch(&keys)).await {
             // The single reads fetch the routes again.
-            Err(error) if is_unknown_namespace(&error) => {}
+            Err(error) if may_be_replaced(&error) => {}
             result => self.note_error(result)?,
         }
         try_join_all(Vec::from_iter(keys.into_iter().map(|key| self.get(key)))).await
@@ -153,7 +159,8 @@ impl TransactionView {
     ///
     /// As for [`put`](Self::put). [`ClientError::Refused`] if the function already requires a lock of another store.
     pub async fn require(&self, lock: &Lock) -> Result<(), ClientError> {
-        let (client, ticket) = self.note_error(self.enlist(lock.store().client().clone()).await)?;
+        let enlisted = self.enlist(lock.store().client().clone()).await;
+        let (client, ticket) = self.note_error(enlisted.map_err(lock_lost_if_replaced))?;
         // A restore brings the lock's keys back, so its guard may hold in a later history.
         if lock.bound_store().client().bound_history().is_some_and(|history| ticket.id.home.history > history.epoch) {
             return self.note_error(Err(lock_lost()));

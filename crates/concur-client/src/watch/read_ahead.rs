@@ -4,8 +4,8 @@
 //! stopped polling, and so block the program's other calls.
 
 use super::ResumingWatch;
-use crate::ClientError;
 use crate::keyspace::router::name_shard;
+use crate::{Change, ClientError};
 use concur_kv::keyspace::WatchCursor;
 use concur_kv_api::backend::{Batch, Batches, advance_cursor};
 use std::pin::Pin;
@@ -35,9 +35,9 @@ impl ReadAhead {
         Self { cursor, sender, merged: MergedBatches { receiver, tasks: JoinSet::new() } }
     }
 
-    pub(crate) fn add(&mut self, watch: ResumingWatch) {
+    /// Moves the cursor to the start of a watch.
+    pub(crate) fn record_start(&mut self, watch: &ResumingWatch) {
         advance_cursor(&mut self.cursor, &watch.namespace, watch.delivered_revision(), watch.history());
-        self.spawn(|sender| forward_batches(watch, sender));
     }
 
     /// Runs a task for as long as the watcher exists.
@@ -58,26 +58,44 @@ impl Stream for MergedBatches {
     }
 }
 
-/// Sends a watch's replies and outages, until it cannot continue.
+/// Sends a watch's replies and outages, and the error with which it ends.
 pub(crate) async fn forward_batches(mut watch: ResumingWatch, sender: BatchSender) {
-    let is_shard = watch.client.inner.shard_map.get().is_some();
-    loop {
-        match watch.next_or_progress().await {
-            Ok(changes) => {
-                let batch =
-                    Batch { namespace: watch.namespace.clone(), history: watch.history(), changes, revision: watch.delivered_revision() };
-                if sender.send(Ok(batch)).await.is_err() {
-                    return;
+    if let Some(error) = watch.forward_until_error(&sender).await {
+        watch.report_error(error, &sender).await;
+    }
+}
+
+impl ResumingWatch {
+    /// Sends the replies and outages. Returns the error with which the watch ends, or `None` if the watcher is gone.
+    pub(crate) async fn forward_until_error(&mut self, sender: &BatchSender) -> Option<ClientError> {
+        loop {
+            match self.next_or_progress().await {
+                Ok(changes) => sender.send(Ok(self.batch(changes))).await.ok()?,
+                Err(error) if !error.is_transient() => return Some(error),
+                Err(error) => {
+                    if !self.report_error(error, sender).await {
+                        return None;
+                    }
                 }
-            }
-            Err(error) => {
-                let is_final = !error.is_transient();
-                let error = if is_shard { name_shard(&watch.namespace, error) } else { error };
-                if sender.send(Err(error)).await.is_err() || is_final {
-                    return;
-                }
-                watch.pause_after_outage().await;
             }
         }
+    }
+
+    /// Sends an error, and returns whether to try again. It pauses first in that case.
+    pub(crate) async fn report_error(&self, error: ClientError, sender: &BatchSender) -> bool {
+        let is_final = !error.is_transient();
+        let is_shard = self.client.inner.shard_map.get().is_some();
+        let error = if is_shard { name_shard(&self.namespace, error) } else { error };
+        if sender.send(Err(error)).await.is_err() || is_final {
+            return false;
+        }
+        self.pause_after_outage().await;
+        true
+    }
+
+    /// The batch of the changes that the watch has just returned.
+    pub(crate) fn batch(&self, changes: Vec<Change>) -> Batch {
+        let revision = self.delivered_revision();
+        Batch { namespace: self.namespace.clone(), history: self.history(), changes, revision, children: Vec::new() }
     }
 }

@@ -15,6 +15,7 @@ mod functions;
 mod history;
 mod in_process_queries;
 mod json_routes;
+mod keyspace_growth;
 mod keyspace_locks;
 mod keyspace_logins;
 mod member_clients;

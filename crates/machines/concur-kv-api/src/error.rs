@@ -236,6 +236,8 @@ pub fn cause_of_store_error(error: KvError) -> ErrorCause {
         KvError::Compacted => ErrorCause::Compacted,
         KvError::LeaseNotFound => ErrorCause::LeaseNotFound,
         KvError::LeaseExists => ErrorCause::LeaseExists,
+        KvError::ShardSplit => ErrorCause::ShardSplit,
+        KvError::ShardClosed => ErrorCause::Unavailable,
         _ => ErrorCause::Other,
     }
 }
@@ -303,6 +305,11 @@ pub fn is_unknown_namespace(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(failure) if failure.cause == ErrorCause::UnknownNamespace)
 }
 
+/// Whether a request was refused, and had no effect, because a growth has replaced its shard.
+pub fn is_shard_split(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(_) | ClientError::Store(_)) && error.error_cause() == ErrorCause::ShardSplit
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,6 +372,14 @@ mod tests {
         assert!(!is_restore_refusal(&foreign_token));
         assert!(is_restore_refusal(&history_ended()));
         assert!(is_restore_refusal(&position_outdated("players/0")));
+    }
+
+    #[test]
+    fn split_after_an_attempt_of_unknown_outcome_allows_no_repetition() {
+        let failure = Failure::new(ErrorCause::ShardSplit, "the shard was split");
+        assert!(is_shard_split(&KvError::ShardSplit.into()));
+        assert!(is_shard_split(&ClientError::Refused(failure.clone())));
+        assert!(!is_shard_split(&ClientError::Unknown(failure)));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub struct Batch {
     pub changes: Vec<Change>,
     /// The revision up to which all changes have now been sent.
     pub revision: Revision,
+    /// The shards that continue a replaced shard's changes. Only its last batch has any, and that has no changes.
+    pub children: Vec<String>,
 }
 
 /// A backend's side of a watch. A [transient](ClientError::is_transient) error reports an outage, and any other ends the watch.
@@ -122,7 +124,13 @@ impl Watcher {
         Poll::Ready(Some(Ok(())))
     }
 
-    fn accept_batch(&mut self, Batch { namespace, history, changes, revision }: Batch) {
+    fn accept_batch(&mut self, Batch { namespace, history, changes, revision, children }: Batch) {
+        if !children.is_empty() {
+            self.cursor.advance(&namespace, revision);
+            self.cursor.inherit(&namespace, children.iter().map(String::as_str));
+            return;
+        }
+
         if let Some(history) = history {
             self.cursor.set_history(&namespace, history);
         }
@@ -219,7 +227,7 @@ mod tests {
         let namespace = Arc::from("orders");
         let changes =
             changes.iter().map(|&(revision, key)| change(&namespace, Revision(revision), key.into(), None, Bytes::new(), false, None));
-        Ok(Batch { changes: changes.collect(), namespace, history: None, revision: Revision(revision) })
+        Ok(Batch { changes: changes.collect(), namespace, history: None, revision: Revision(revision), children: Vec::new() })
     }
 
     fn watcher<const N: usize>(cursor: &str, reports_outages: bool, script: [Result<Batch, ClientError>; N]) -> Watcher {
@@ -256,6 +264,18 @@ mod tests {
             let keys = Vec::from_iter(now(watcher.next_batch()).unwrap().unwrap().into_iter().map(|change| change.key));
             assert_eq!(keys, [expected]);
         }
+    }
+
+    #[test]
+    fn children_inherit_the_cursor_only_after_the_last_change_of_their_parent() {
+        let growth = batch(&[], 6).map(|batch| Batch { children: vec!["left".into(), "right".into()], ..batch });
+        let mut watcher = watcher("orders=5", false, [batch(&[(5, "a"), (6, "b")], 6), growth]);
+        assert_eq!(next_key(&mut watcher), "a");
+        assert_eq!(watcher.cursor().to_string(), "orders=5+1");
+        assert_eq!(next_key(&mut watcher), "b");
+
+        assert_eq!(now(next_batch_or_progress(&mut watcher)), Some(Ok(Vec::new())));
+        assert_eq!(watcher.cursor().to_string(), "left=7,right=7");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! [`ResponseMetadata`] describes a response of either API in one form.
 
-use crate::{Stamp, Store};
+use crate::{Stamp, Store, WatchCursor};
 use concur_base::Level;
 use concur_kv::Revision;
 use concur_proto::etcdserverpb::ResponseHeader;
@@ -29,12 +29,14 @@ pub struct ResponseMetadata {
     pub token: String,
     /// The members that have not confirmed a write, if the namespace's execution is `everywhere`.
     pub unconfirmed: Option<Vec<String>>,
+    /// The position of a read, for [`Watch::after`](crate::Watch::after). Only the native API reports it.
+    pub cursor: Option<WatchCursor>,
 }
 
 impl ResponseMetadata {
     pub(in crate::admin) fn from_native(store: &Store, revision: Revision, stamp: Stamp) -> Self {
         let token = store.client().token().to_string();
-        Self { level: stamp.level, revision, member_id: stamp.node, term: None, stamp: Some(stamp), token, unconfirmed: None }
+        Self { level: stamp.level, revision, member_id: stamp.node, term: None, stamp: Some(stamp), token, unconfirmed: None, cursor: None }
     }
 
     pub(in crate::admin) fn from_etcd(level: Level, header: Option<&ResponseHeader>, metadata: &MetadataMap) -> Self {
@@ -48,6 +50,7 @@ impl ResponseMetadata {
             stamp: None,
             token: text_of(TOKEN_METADATA_KEY).unwrap_or_default().to_owned(),
             unconfirmed: text_of(UNCONFIRMED_METADATA_KEY).map(decode_names),
+            cursor: None,
         }
     }
 }

@@ -7,11 +7,12 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::health::alarms::{UNEXPECTED_RESPONSE, read_alarms};
 use crate::connection::scope::Scope;
-use crate::{ClientError, ReadOptions, Store, Undeleted};
+use crate::keyspace::router::refused;
+use crate::{ClientError, ReadOptions, Store, Undeleted, WatchCursor};
 use bytes::Bytes;
 use concur_base::{Level, ReadToken};
 use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
-use concur_kv_api::backend::{SingleStore, at_level};
+use concur_kv_api::backend::{SingleStore, advance_cursor, at_level};
 use std::time::Duration;
 
 /// A client of one store, for tools that must also work against etcd. Applications use a [`Store`], which can repeat writes safely.
@@ -30,11 +31,11 @@ use std::time::Duration;
 /// ```
 #[derive(Debug, Clone)]
 pub struct StoreClient {
-    transport: Transport,
+    pub(super) transport: Transport,
 }
 
 #[derive(Debug, Clone)]
-enum Transport {
+pub(super) enum Transport {
     /// The etcd API of one server.
     Etcd(Box<Connection>),
     /// The native API of one namespace, through any member.
@@ -68,15 +69,7 @@ impl StoreClient {
             Transport::Etcd(connection) => connection.range(level.unwrap_or(Level::Strong), token, query).await,
             Transport::Native(store) => {
                 store.client().merge_token(token).map_err(|error| Error::invalid(error.to_string()))?;
-                let mut result = store.run_range(ReadOptions { level, degrade: false }, query.clone()).await;
-                // Only the member knows the namespace's own level.
-                if token.is_empty() && result.as_ref().is_ok_and(|range| range.stamp.level.uses_token()) {
-                    result = store.run_range(at_level(Level::Strong), query).await;
-                }
-                let range = store.client().diagnose(result).await?;
-
-                let metadata = ResponseMetadata::from_native(store, range.value.revision, range.stamp);
-                Ok((range.value, metadata))
+                with_keys(store, &query.key, &query.range_end, |store| read(store, level, token, &query)).await
             }
         }
     }
@@ -89,7 +82,7 @@ impl StoreClient {
     pub async fn put(&self, put: Put) -> Result<(PutReply, ResponseMetadata)> {
         match &self.transport {
             Transport::Etcd(connection) => connection.put(put).await,
-            Transport::Native(store) => match write(store, Command::Put(put)).await? {
+            Transport::Native(store) => match with_keys(store, &put.key, &[], |store| write(store, put.clone().into())).await? {
                 (Reply::Put(reply), metadata) => Ok((reply, metadata)),
                 _ => Err(UNEXPECTED_RESPONSE.into()),
             },
@@ -114,10 +107,12 @@ impl StoreClient {
     pub async fn delete_range(&self, delete: DeleteRange) -> Result<(DeleteReply, ResponseMetadata)> {
         match &self.transport {
             Transport::Etcd(connection) => connection.delete_range(delete).await,
-            Transport::Native(store) => match write(store, Command::DeleteRange(delete)).await? {
-                (Reply::DeleteRange(reply), metadata) => Ok((reply, metadata)),
-                _ => Err(UNEXPECTED_RESPONSE.into()),
-            },
+            Transport::Native(store) => {
+                match with_keys(store, &delete.key, &delete.range_end, |store| write(store, delete.clone().into())).await? {
+                    (Reply::DeleteRange(reply), metadata) => Ok((reply, metadata)),
+                    _ => Err(UNEXPECTED_RESPONSE.into()),
+                }
+            }
         }
     }
 
@@ -175,16 +170,49 @@ impl Admin {
     }
 }
 
+/// Runs a request for some keys. A single key follows its keyspace's growth.
+async fn with_keys<T, F>(store: &Store, key: &[u8], range_end: &[u8], request: impl Fn(Store) -> F) -> Result<T>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let result = if range_end.is_empty() { store.follow_growth(key, request).await } else { request(store.clone()).await };
+    store.client().diagnose(result).await
+}
+
+async fn read(
+    store: Store,
+    level: Option<Level>,
+    token: &ReadToken,
+    query: &RangeQuery,
+) -> Result<(RangeAnswer, ResponseMetadata), ClientError> {
+    // After a growth, this is another client than the one that has accepted the token.
+    store.merge_token(token).map_err(refused)?;
+    let mut range = match store.run_range(ReadOptions { level, degrade: false }, query.clone()).await {
+        Ok(range) => range,
+        Err(error) => return Err(store.explain_compaction(query, error).await),
+    };
+    // Only the member knows the namespace's own level.
+    if token.is_empty() && range.stamp.level.uses_token() {
+        range = store.run_range(at_level(Level::Strong), query.clone()).await?;
+    }
+
+    // An answer has the current revision, whichever one it has read.
+    let read_revision = if query.revision > Revision::CURRENT { query.revision } else { range.value.revision };
+    let mut metadata = ResponseMetadata::from_native(&store, range.value.revision, range.stamp);
+    advance_cursor(metadata.cursor.insert(WatchCursor::default()), store.namespace_name(), read_revision, store.latest_history());
+    Ok((range.value, metadata))
+}
+
 /// Applies a put or a deletion.
-async fn write(store: &Store, command: Command) -> Result<(Reply, ResponseMetadata)> {
-    let (reply, confirmation) = store.client().diagnose(store.execute_confirmed(command).await).await?;
+async fn write(store: Store, command: Command) -> Result<(Reply, ResponseMetadata), ClientError> {
+    let (reply, confirmation) = store.execute_confirmed(command).await?;
     let revision = match &reply.value {
         Reply::Put(put) => put.revision,
         Reply::DeleteRange(delete) => delete.revision,
-        _ => return Err(UNEXPECTED_RESPONSE.into()),
+        _ => return Err(UNEXPECTED_RESPONSE),
     };
 
-    let mut metadata = ResponseMetadata::from_native(store, revision, reply.stamp);
+    let mut metadata = ResponseMetadata::from_native(&store, revision, reply.stamp);
     metadata.unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
     Ok((reply.value, metadata))
 }

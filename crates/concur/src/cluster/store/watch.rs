@@ -67,6 +67,7 @@ fn to_batch(namespace: &Arc<str>, history: Option<Epoch>, update: WatchUpdate) -
     };
     match update {
         WatchUpdate::Changes(changes, revision) => Ok(Batch {
+            children: Vec::new(),
             namespace: namespace.clone(),
             history,
             changes: changes.into_iter().map(to_change).collect(),

@@ -114,7 +114,10 @@ impl HistoryPoint {
             Self::Revision(revision) => return Ok(HistoryBound::Revision(*revision)),
             Self::Cursor(cursor) => match last_revision(cursor, shard) {
                 Some(revision) => return Ok(HistoryBound::Revision(revision)),
-                None => format!("the cursor does not cover `{shard}`; use the cursor of a read or a watch of the same keys"),
+                None => format!(
+                    "the cursor does not cover `{shard}`; use the cursor of a read or a watch of the same keys. \
+                     If the keyspace has grown since, its new shards have no history from before the growth"
+                ),
             },
         };
         Err(ClientError::Refused(reason.into()))

@@ -43,7 +43,11 @@ impl Kv {
 
         // A compaction may have passed the bounds since the previous page.
         let oldest = self.oldest_history_revision();
-        if cursor.from.first.min(cursor.to.first) < oldest {
+        let first = cursor.from.first.min(cursor.to.first);
+        if self.growth_status().opened_at.is_some_and(|opening| first < opening) {
+            return Err(HistoryError::BeforeGrowth { oldest_ms: self.store.timeline.oldest().map(|(_, time_ms)| time_ms) }.into());
+        }
+        if first < oldest {
             return Err(HistoryError::Compacted { oldest }.into());
         }
         if cursor.to.last > self.store.revision {
@@ -80,6 +84,9 @@ impl Kv {
         };
 
         if time_ms < oldest_ms && !self.has_complete_timeline() {
+            if self.growth_status().opened_at == Some(self.oldest_history_revision()) {
+                return Err(HistoryError::BeforeGrowth { oldest_ms: Some(oldest_ms) });
+            }
             return Err(HistoryError::TooOld { oldest_ms });
         }
         Ok(timeline.crossing(time_ms).unwrap_or(Crossing::at(Revision::EMPTY)))

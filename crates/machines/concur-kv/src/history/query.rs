@@ -112,6 +112,12 @@ pub enum HistoryError {
         /// The revision at which it last passed the time.
         last: Revision,
     },
+    /// The store is a shard that a growth has created, and the bound is before that.
+    #[error("that point is before the keyspace grew, and the new shards have no history from before the growth; name a later one")]
+    BeforeGrowth {
+        /// The earliest time that can be read, in milliseconds since 1970, if the shard records times.
+        oldest_ms: Option<u64>,
+    },
 }
 
 concur_base::debug_as_display!(HistoryError);
@@ -158,7 +164,7 @@ impl HistoryError {
     pub fn cause(self) -> ErrorCause {
         match self {
             Self::NoTimeline => ErrorCause::NoTimeline,
-            Self::TooOld { .. } | Self::Compacted { .. } => ErrorCause::Compacted,
+            Self::TooOld { .. } | Self::Compacted { .. } | Self::BeforeGrowth { .. } => ErrorCause::Compacted,
             Self::AmbiguousTime { .. } => ErrorCause::AmbiguousTime,
         }
     }
@@ -169,7 +175,16 @@ impl HistoryError {
         const OUT_OF_RANGE: i32 = 11;
         match self {
             Self::NoTimeline | Self::AmbiguousTime { .. } => FAILED_PRECONDITION,
-            Self::TooOld { .. } | Self::Compacted { .. } => OUT_OF_RANGE,
+            Self::TooOld { .. } | Self::Compacted { .. } | Self::BeforeGrowth { .. } => OUT_OF_RANGE,
+        }
+    }
+
+    /// The earliest time that can be read, in milliseconds since 1970, if the error names it.
+    pub fn oldest_ms(self) -> Option<u64> {
+        match self {
+            Self::TooOld { oldest_ms } => Some(oldest_ms),
+            Self::BeforeGrowth { oldest_ms } => oldest_ms,
+            Self::NoTimeline | Self::Compacted { .. } | Self::AmbiguousTime { .. } => None,
         }
     }
 }
@@ -178,4 +193,10 @@ wire_struct!(HistoryQuery { key, range_end, from, to, keys_only, changed_only, l
 wire_enum!(HistoryBound { 0 => Oldest, 1 => Latest, 2 => Revision(revision), 3 => TimeMs(time_ms) });
 wire_struct!(HistoryPage { revision, from, to, oldest_ms, is_complete, has_later_erasure, shows_names, keys, revisions, prepared, cursor });
 wire_struct!(KeyHistory { key, base, changes, has_erased_versions });
-wire_enum!(HistoryError { 0 => NoTimeline, 1 => TooOld { oldest_ms }, 2 => Compacted { oldest }, 3 => AmbiguousTime { first, last } });
+wire_enum!(HistoryError {
+    0 => NoTimeline,
+    1 => TooOld { oldest_ms },
+    2 => Compacted { oldest },
+    3 => AmbiguousTime { first, last },
+    4 => BeforeGrowth { oldest_ms },
+});
