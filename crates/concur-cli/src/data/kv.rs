@@ -14,7 +14,7 @@ use clap::Args;
 use concur_base::helpers::pluralise;
 use concur_base::{Level, ReadToken};
 use concur_client::kv::{DeleteRange, DeleteReply, HistoryPoint, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
-use concur_client::{ExistingKeys, admin};
+use concur_client::{ExistingKeys, WatchCursor, admin};
 use concur_kv_api::Listing;
 use concur_kv_api::backend::{self, Backend, at_level};
 use serde_json::{Value, json};
@@ -63,6 +63,19 @@ pub(crate) struct GetArgs {
     output: OutputArgs,
 }
 
+/// The keys that `concur get` has read.
+struct Reading {
+    response: RangeAnswer,
+    stamp: Option<Stamp>,
+    cursor: Option<WatchCursor>,
+}
+
+impl From<Listing> for Reading {
+    fn from(Listing { revision, kvs, more, count, cursor, .. }: Listing) -> Self {
+        Self { response: RangeAnswer { revision, kvs, more, count }, stamp: None, cursor: Some(cursor) }
+    }
+}
+
 impl GetArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
@@ -71,10 +84,11 @@ impl GetArgs {
             let (keys_only, count_only) = (self.keys_only, self.count_only);
             let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
             let at = self.at.as_ref().map(PointArg::point).transpose()?;
-            let (response, stamp) = match &at {
-                Some(point) => (self.read_at(request, point.clone()).await?, None),
+            let reading = match &at {
+                Some(point) => self.read_at(request, point.clone()).await?,
                 None => self.read(request).await?,
             };
+            let response = &reading.response;
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
                 let absence = at
                     .as_ref()
@@ -84,7 +98,7 @@ impl GetArgs {
             if self.value_only {
                 print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1)?;
             } else {
-                self.print(&response, stamp.as_ref(), at.as_ref()).await?;
+                self.print(&reading, at.as_ref()).await?;
             }
             if response.more && !self.count_only {
                 self.output.note_limit("keys");
@@ -98,14 +112,13 @@ impl GetArgs {
         })
     }
 
-    async fn read_at(&self, request: RangeQuery, point: HistoryPoint) -> CliResult<RangeAnswer> {
+    async fn read_at(&self, request: RangeQuery, point: HistoryPoint) -> CliResult<Reading> {
         let target = NativeTarget::open(&self.data_args, &self.connect_args).await?;
         let call = backend::read::<Listing>(target.backend(), request).level(self.level.unwrap_or(Level::Strong)).at(point);
-        let Listing { revision, kvs, more, count, .. } = target.diagnose(call.await).await?;
-        Ok(RangeAnswer { revision, kvs, more, count })
+        Ok(target.diagnose(call.await).await?.into())
     }
 
-    async fn read(&self, request: RangeQuery) -> CliResult<(RangeAnswer, Option<Stamp>)> {
+    async fn read(&self, request: RangeQuery) -> CliResult<Reading> {
         if (self.atomic || !self.keys.is_single_key())
             && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
         {
@@ -115,15 +128,18 @@ impl GetArgs {
             let level = self.level.map_or(Level::Strong, Level::without_token);
             let result =
                 if self.atomic { keyspace.range_atomic(request).await } else { keyspace.send_range(at_level(level), request).await };
-            let Listing { revision, kvs, more, count, .. } = result.map_err(admin::Error::from)?;
-            return Ok((RangeAnswer { revision, kvs, more, count }, None));
+            return Ok(result.map_err(admin::Error::from)?.into());
         }
         let store = self.data_args.store(&self.connect_args, &request.key).await?;
         let (response, metadata) = store.range(self.level, &self.token, request).await?;
-        Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
+        let cursor = metadata.cursor.clone();
+        Ok(Reading { response, stamp: Stamp::for_output(&store, &self.output, metadata).await, cursor })
     }
 
-    async fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>, at: Option<&HistoryPoint>) -> CliResult {
+    async fn print(&self, Reading { response, stamp, cursor }: &Reading, at: Option<&HistoryPoint>) -> CliResult {
+        // A single store's watch starts at a revision.
+        let cursor = cursor.as_ref().filter(|_| self.data_args.keyspace.is_some());
+        let stamp = stamp.as_ref();
         let store_args = StoreArgs { data_args: &self.data_args, connect_args: &self.connect_args };
         let kvs = match self.output.format {
             Format::Json | Format::Yaml => {
@@ -140,9 +156,13 @@ impl GetArgs {
         if let Some(point) = at {
             value["at"] = format_point(point).into();
         }
+        if let Some(cursor) = cursor {
+            value["cursor"] = cursor.to_string().into();
+        }
         self.output.print(&value, |is_wide| {
             let text = if self.count_only { format!("{}\n", response.count) } else { key_values_text(&response.kvs, is_wide) };
-            text + &stamp.map(Stamp::to_text).unwrap_or_default()
+            let cursor_line = cursor.filter(|_| is_wide).map(|cursor| format!("cursor {cursor}\n"));
+            text + &cursor_line.unwrap_or_default() + &stamp.map(Stamp::to_text).unwrap_or_default()
         })
     }
 }

@@ -15,7 +15,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, from_ex
 use crate::terminal::output::{OutputArgs, escape_bytes, insert_bytes, own_variable, unless_reader_leaves};
 use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand};
-use concur_client::{Leader, Lock, LockError, LockMode, LockOptions, Sequencer, Store};
+use concur_client::{Leader, Lock, LockError, LockMode, LockOptions, Sequencer, Store, admin};
 use serde_json::{Map, Value, json};
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -112,6 +112,10 @@ struct HolderArgs {
     wait_time: Option<Duration>,
     #[command(flatten)]
     namespace: NamespaceArgs,
+    /// Keyspace, in place of a namespace; the name needs a {tag}, unless its route has one shard
+    // It has no variable. A script that sets CONCUR_KEYSPACE for its keys must keep the lock that its other copies take.
+    #[arg(long, conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
     /// The command and its arguments
@@ -135,14 +139,15 @@ impl LockCommand {
 impl LockArgs {
     fn run(self) -> CliResult {
         block_on(async {
-            let store = self.holder.open().await?;
             if let Some(sequencer) = &self.check {
+                let store = self.holder.open(sequencer.claim().name()).await?;
                 let is_held = store.client().diagnose(store.check(sequencer).await).await?;
                 self.output.print(&json!({ "held": is_held }), |_| String::new())?;
                 return if is_held { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, "the sequencer no longer holds its lock")) };
             }
             let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
             let name = self.name.unwrap_or_default();
+            let store = self.holder.open(name.as_bytes()).await?;
             self.holder.run(&store, &name, store.acquire(name.clone(), self.holder.options().with_mode(mode))).await
         })
     }
@@ -151,7 +156,7 @@ impl LockArgs {
 impl ElectArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let store = self.holder.open().await?;
+            let store = self.holder.open(self.name.as_bytes()).await?;
             if !self.observe {
                 let campaign = store.campaign(self.name.clone(), self.value, self.holder.options());
                 return self.holder.run(&store, &self.name, campaign).await;
@@ -173,8 +178,13 @@ impl ElectArgs {
 }
 
 impl HolderArgs {
-    async fn open(&self) -> CliResult<Store> {
-        Ok(self.connect.admin()?.store(self.namespace.namespace.as_deref().unwrap_or_default()).await?)
+    /// The namespace, or the keyspace's shard for a lock's name.
+    async fn open(&self, name: &[u8]) -> CliResult<Store> {
+        let admin = self.connect.admin()?;
+        match &self.keyspace {
+            Some(keyspace) => Ok(admin.keyspace(keyspace)?.shard(name).await.map_err(admin::Error::from)?),
+            None => Ok(admin.store(self.namespace.namespace.as_deref().unwrap_or_default()).await?),
+        }
     }
 
     fn options(&self) -> LockOptions {
@@ -193,7 +203,7 @@ impl HolderArgs {
         let lock = match result {
             Ok(Ok(lock)) => lock,
             Ok(Err(LockError::Client(error))) if error.is_permission_denied() => {
-                let failure = Failure::from(concur_client::admin::Error::from(error));
+                let failure = Failure::from(admin::Error::from(error));
                 return Err(failure.with_context(&format!("the lock needs the key `{name}` and the prefix `{name}/`")));
             }
             Ok(Err(LockError::Client(error))) => return Ok(store.client().diagnose(Err(error)).await?),

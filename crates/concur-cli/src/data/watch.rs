@@ -25,7 +25,7 @@ pub(crate) struct WatchArgs {
     /// Start at this revision [default: the next one]
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
-    /// Resume a keyspace's watch after the change with this `cursor` in `-o json`; '' starts at the beginning
+    /// Start a keyspace's watch after the listing or the change with this `cursor` in `-o json`; '' starts at the beginning
     #[arg(long, requires = "keyspace", conflicts_with_all = ["revision", "namespace"])]
     cursor: Option<WatchCursor>,
     /// Also print the previous value
