@@ -93,7 +93,7 @@ pub use concur_network::LinkLoad;
 pub use group_time::MeasuredSkip;
 pub use log_replay::{ReplayedLog, replay_log};
 pub use replica::Replica;
-pub use sleep::SLEEP_LEVEL;
+pub use sleep::{SLEEP_LEVEL, STARVATION_ALLOWANCE};
 pub use stored_state::{
     DIGEST_COMPARISON_KEY, configuration_of, epoch_start_entries, is_diverged, is_replica_key, logged_ms_of, machine_key,
     read_replica_entries, rebase_to_epoch, stored_key,

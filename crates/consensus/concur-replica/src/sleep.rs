@@ -23,6 +23,9 @@ use std::time::Duration;
 /// The first feature level with [`Body::Sleep`].
 pub const SLEEP_LEVEL: u32 = 6;
 
+/// How much longer than an election timeout a starved process may be silent before its sleeping groups wake.
+pub const STARVATION_ALLOWANCE: Duration = Duration::from_secs(3);
+
 /// A leaderless group with an absent voter stays awake for this many more election timeouts. Its protocol may have to replace a
 /// coordinator, or take over slots, and does not report when it has.
 const TAKEOVER_ELECTIONS: u32 = 2;

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::api::{MemberState, Output};
-use crate::sleep::SLEEP_LEVEL;
+use crate::sleep::{SLEEP_LEVEL, STARVATION_ALLOWANCE};
 use concur_base::{AnyInput, Health, ReplicaId, ReplicaSet, StateMachine};
 use concur_network::{Body, IdlePosition, SleepMessage};
 use concur_peers::Role;
@@ -22,8 +22,9 @@ impl<M: StateMachine> Replica<M> {
     /// Accounts for the time since the last step of a paused replica.
     pub(super) fn pass_paused_time(&mut self, elapsed: Duration) {
         self.sleep.pause_clock(elapsed, &mut self.cx);
-        if elapsed > self.cx.settings.config.election * 2 + self.cx.pause_allowance() {
-            // The process has missed its housekeeping, so its driver has heard nobody either.
+        if elapsed > self.cx.settings.config.election * 2 + STARVATION_ALLOWANCE {
+            // The process has missed its housekeeping, so its driver has heard nobody either. If the peers have noticed a shorter
+            // pause, they wake this replica.
             self.sleep.awaits_wake = true;
         } else if self.sleep.is_asleep() {
             self.peers.presume_contact(self.sleep.responsive_members, self.cx.now);

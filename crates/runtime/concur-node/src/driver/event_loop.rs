@@ -5,7 +5,7 @@ use super::fair_shares::{Demand, FairShares};
 use super::group::{Group, GroupIo, GroupLaunch, GroupNotice, TICK_INTERVAL, next_tick};
 use super::host_link::HostLink;
 use super::notices::Notice;
-use super::pause_meter::PauseMeter;
+use super::pause_meter::{PauseMeter, Tick};
 use super::reports::{Report, ReportSink};
 use super::scheduler::Scheduler;
 use super::views::{ViewEvent, Views};
@@ -164,11 +164,8 @@ impl Driver {
             group.next_wake_at()
         });
         self.busy_time += now - woken_at;
-        let is_tick_due = time >= self.next_tick_at;
-        if is_tick_due {
-            self.tick(time);
-        }
-        self.resources.host.end_iteration(now, is_tick_due).await?;
+        let tick = (time >= self.next_tick_at).then(|| self.tick(time));
+        self.resources.host.end_iteration(now, tick).await?;
         self.deliver_notices();
         Ok(())
     }
@@ -191,7 +188,7 @@ impl Driver {
         Ok(())
     }
 
-    fn tick(&mut self, now: Time) {
+    fn tick(&mut self, now: Time) -> Tick {
         self.pause_meter.record_tick(now.since(self.next_tick_at));
         let is_busy = std::mem::take(&mut self.busy_time) + now.since(self.next_tick_at) > TICK_INTERVAL / 2;
         self.next_tick_at = next_tick(now);
@@ -209,6 +206,7 @@ impl Driver {
             self.groups.activate(id).into_iter().for_each(|group| group.limit_commands_in_flight(commands_max));
         }
         self.resources.views.retain(|id, view| self.groups.get(id).is_some_and(|group| group.needs_view(view)));
+        Tick { is_starved: !self.pause_meter.typical_pause().is_zero() }
     }
 
     fn deliver_notices(&mut self) {

@@ -29,6 +29,7 @@ pub(crate) use state::{Host, HostResources, LaunchGroup};
 
 use super::group::{GroupNotice, StorageStatus};
 use super::notices::Notice;
+use super::pause_meter::Tick;
 use super::proxy::GroupThread;
 use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
@@ -42,7 +43,7 @@ use bytes::Bytes;
 use concur_base::GroupId;
 use concur_network::Envelope;
 use log::{LogState, SyncWaiter};
-use pulses::{PULSE, Pulses};
+use pulses::{PULSE, Pulses, STARVATION_NOTICE};
 use resource_load::SyncHistory;
 use state::{DiskSpace, HostedGroup, NodeMembership, PendingEngineRequests, ShutdownPhase};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -150,8 +151,8 @@ impl Host {
     }
 
     /// Runs the periodic work that is due, and acts on the groups' conditions.
-    pub(super) fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
-        if is_tick_due {
+    pub(super) fn end_iteration(&mut self, now: Instant, tick: Option<Tick>) -> Result<(), NodeError> {
+        if let Some(tick) = tick {
             if self.resources.data_dir_watch.is_lost() {
                 self.handle_disk_loss();
             }
@@ -163,7 +164,7 @@ impl Host {
             self.check_peer_verdicts();
             self.publish_storage_status();
             self.publish_resource_load();
-            self.exchange_pulses();
+            self.exchange_pulses(tick);
         }
         if now >= self.next_sync_at {
             self.next_sync_at = next_sync_at(now);
@@ -172,7 +173,7 @@ impl Host {
         self.check_engine()?;
         self.check_disk_space(now)?;
         self.reclaim_space(now);
-        self.advance_scrub(is_tick_due)?;
+        self.advance_scrub(tick.is_some())?;
         if !*self.resources.ready_sender.borrow() && self.disk_rejection.is_none() && self.has_leaders() {
             self.resources.ready_sender.send_replace(true);
             clear_last_alive(&self.resources.data_dir);
@@ -240,6 +241,8 @@ impl Host {
                     for bytes in frames {
                         if bytes == PULSE {
                             self.pulses.record(from);
+                        } else if bytes == STARVATION_NOTICE {
+                            self.pulses.record_starvation(from);
                         }
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
                         match self.groups.get(&group) {
@@ -260,10 +263,13 @@ impl Host {
     }
 
     /// Sends this node's pulse unless it runs only the primary namespace, and reports a change of the responsive nodes.
-    fn exchange_pulses(&mut self) {
+    fn exchange_pulses(&mut self, tick: Tick) {
         if self.pulses.tick() && self.groups.keys().any(|id| !id.is_related_to(self.resources.primary_group)) {
             for to in self.connected_nodes.clone() {
                 self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE).into() });
+                if tick.is_starved {
+                    self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(STARVATION_NOTICE).into() });
+                }
             }
             self.flush_links();
         }

@@ -2,6 +2,7 @@
 
 use super::host::Host;
 use super::notices::Notice;
+use super::pause_meter::Tick;
 use super::proxy::Proxy;
 use super::reports::{CheckpointRecords, Report, ReportSink};
 use crate::error::NodeError;
@@ -55,9 +56,9 @@ impl HostLink {
     }
 
     /// Ends an iteration. `is_tick_due` is true if periodic work should run.
-    pub(super) async fn end_iteration(&mut self, now: Instant, is_tick_due: bool) -> Result<(), NodeError> {
+    pub(super) async fn end_iteration(&mut self, now: Instant, tick: Option<Tick>) -> Result<(), NodeError> {
         match self {
-            Self::Direct(host) => host.end_iteration(now, is_tick_due).or_else(|error| host.tolerate_disk_loss(error)),
+            Self::Direct(host) => host.end_iteration(now, tick).or_else(|error| host.tolerate_disk_loss(error)),
             Self::Proxy(proxy) => proxy.flush().await,
         }
     }

@@ -5,6 +5,13 @@ use std::time::Duration;
 /// Shorter pauses occur on any busy thread, and count as none.
 const PAUSE_MIN: Duration = Duration::from_millis(15);
 
+/// What the host learns of a tick of its thread.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Tick {
+    /// The thread is regularly paused.
+    pub(super) is_starved: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PauseMeter {
     longest_iteration: Duration,

@@ -294,7 +294,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() || self.can_flush() {
             return Time(0);
         }
-        self.tick_pace().latest(self.next_tick_at).min(self.local.replica.wake_at())
+        self.tick_pace().next_visit(self.next_tick_at, self.local.replica.wake_at())
     }
 
     fn is_asleep(&self) -> bool {

@@ -2,9 +2,10 @@
 //! its memory and refreshes its status.
 //!
 //! A sleeping replica still steps once per election timeout. A tick costs more than such a step,
-//! and finds nothing to do after it, so most of those visits omit the tick.
+//! and finds nothing to do after it, so most of those visits omit the tick. Waking the thread costs
+//! more still, so those visits wait for the driver's next tick.
 
-use super::group::TICK_INTERVAL;
+use super::group::{TICK_INTERVAL, next_tick};
 use concur_base::Time;
 use std::time::Duration;
 
@@ -34,8 +35,14 @@ impl TickPace {
         }
     }
 
-    /// When the group requests a visit for its tick. A sleeping one waits for its replica's next step, so that one visit serves both.
-    pub(super) fn latest(self, next_tick_at: Time) -> Time {
+    /// When the group requests a visit, for its tick or for its replica's next step.
+    pub(super) fn next_visit(self, next_tick_at: Time, step_at: Time) -> Time {
+        let visit_at = self.latest(next_tick_at).min(step_at);
+        if self == Self::Dormant { next_tick(visit_at - Duration::from_nanos(1)) } else { visit_at }
+    }
+
+    /// When the group's tick is overdue. A sleeping one waits for its replica's next step, so that one visit serves both.
+    fn latest(self, next_tick_at: Time) -> Time {
         let patience = match self {
             Self::Busy => Duration::ZERO,
             Self::Idle => IDLE_TICK_INTERVAL - TICK_INTERVAL,
@@ -49,7 +56,7 @@ impl TickPace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::group::next_tick;
+    use std::collections::BTreeSet;
 
     /// The interval between a sleeping replica's steps, under the default timeouts.
     const STEP_INTERVAL: Duration = Duration::from_millis(1050);
@@ -87,6 +94,16 @@ mod tests {
     fn dormant_group_ticks_at_every_fourth_step_and_requests_no_visit() {
         assert_eq!(count(TickPace::Asleep, STEP_INTERVAL), Counts { visits: 40, ticks: 40 });
         assert_eq!(count(TickPace::Dormant, STEP_INTERVAL), Counts { visits: 40, ticks: 10 });
+    }
+
+    #[test]
+    fn dormant_groups_share_their_visits() {
+        let step_times = (1..=200).map(|group| Time(0) + Duration::from_millis(5 * group));
+        let visit_times = |pace: TickPace| BTreeSet::from_iter(step_times.clone().map(|at| pace.next_visit(next_tick(Time(0)), at)));
+
+        assert_eq!(visit_times(TickPace::Dormant).len(), 10);
+        // A lease's deadline must not wait.
+        assert_eq!(visit_times(TickPace::Asleep).len(), 200);
     }
 
     #[test]
