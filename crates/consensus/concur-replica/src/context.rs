@@ -17,8 +17,6 @@ const GRAY_FAILURE_LEVEL: u32 = 4;
 
 /// A commit passes through about this many steps, each of which may wait for a paused process.
 const PAUSES_PER_COMMIT: u32 = 4;
-/// A starved follower also refuses votes for longer after its leader has failed, so this bounds the delay of a failover.
-const STARVED_SLOWDOWN_MAX: u32 = 4;
 
 /// The state that every component reads.
 pub(crate) struct Context {
@@ -26,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) now: Time,
     pub(crate) wall_ms: u64,
-    /// The time for which sleep or starvation has stopped the protocol's clock.
+    /// The time for which sleep has stopped the protocol's clock.
     pub(crate) paused_for: Duration,
     /// The node is about to stop.
     pub(crate) is_stopping: bool,
@@ -148,15 +146,6 @@ impl Context {
         match self.read_lease() {
             Some(length) if !self.settings.is_replaying_log => length + length / 4,
             _ => Duration::ZERO,
-        }
-    }
-
-    /// Slows the protocol's clock while the process regularly pauses for more than a heartbeat interval. Its peers' heartbeats may be
-    /// waiting behind those pauses, and elections would only lengthen them. Each step still counts one interval, so a leader sends its own.
-    pub(crate) fn exclude_starvation(&mut self, since_last_step: Duration) {
-        let heartbeat = self.settings.config.heartbeat;
-        if self.process_pause > heartbeat {
-            self.paused_for += since_last_step.saturating_sub(heartbeat.max(since_last_step / STARVED_SLOWDOWN_MAX));
         }
     }
 

@@ -86,8 +86,6 @@ impl<M: StateMachine> Replica<M> {
         self.cx.now = self.cx.now.max(now);
         if self.sleep.is_paused() {
             self.pass_paused_time(elapsed);
-        } else {
-            self.cx.exclude_starvation(elapsed);
         }
         self.cx.wall_ms = wall_ms;
         self.group_time.exclude_process_pause(elapsed, &self.cx);

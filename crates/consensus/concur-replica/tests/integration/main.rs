@@ -44,7 +44,6 @@ mod scripted_protocol;
 mod scripted_replica;
 mod session_limits;
 mod sleep;
-mod starvation;
 mod sum_machine;
 mod terms;
 mod test_cluster;
