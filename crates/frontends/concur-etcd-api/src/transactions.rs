@@ -73,11 +73,11 @@ impl Etcd {
         if status.scope.is_none() || self.store.serving_state().leader() == 0 {
             status = store.status(Level::Strong).await?;
         }
+        // Its ticket would be useless, and it leaves its scope before it is removed.
+        if self.store.serving_state().growth_phase().is_sealed() {
+            return Err(kv_error_status(KvError::ShardSplit));
+        }
         if status.scope.is_none() && !request.get_ref().any_namespace {
-            // A parent leaves its scope before it is removed.
-            if self.store.serving_state().growth_phase().is_sealed() {
-                return Err(kv_error_status(KvError::ShardSplit));
-            }
             let refusal = cross_error_status(CrossError::NotInScope);
             // A store that was restored from a backup without the scope is about to join it again.
             let is_joining = directory.local_copy().is_some_and(|copy| copy.txn_scope(store.id.group).is_some());

@@ -126,8 +126,8 @@ pub enum KvError {
     PrefixAsKey,
     /// The store is a sealed parent of a [growth](crate::keyspace::growth), so its children have the keys.
     #[error(
-        "concur: the shard was split because its keyspace has grown, and nothing was applied; `concur keyspace describe` lists the shards \
-         that have its keys now"
+        "concur: the shard was split because its keyspace has grown, and nothing was applied; `concur keyspace show NAME` lists the \
+         shards that have its keys now"
     )]
     ShardSplit,
     /// The store is a child of a growth, and has not opened.

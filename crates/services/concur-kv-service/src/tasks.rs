@@ -266,7 +266,9 @@ impl GroupTasks<Kv> for StoreTasks {
         status.revision = u64::try_from(store.revision.0).unwrap_or(0);
         (status.storage_used_bytes, status.quota_bytes) = (store.used_bytes, store.quota_bytes);
         status.gauges.extend(self.options.watch_hub.gauges());
-        let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
+        // A sealed shard takes no writes anyway, and its children have the space.
+        let is_moot = |kind: AlarmKind| kind == AlarmKind::NoSpace && machine.growth_phase().is_sealed();
+        let is_active = |kind: &AlarmKind| !is_moot(*kind) && store.alarms.iter().any(|alarm| alarm.kind == *kind);
         status.alarms.extend([AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name));
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
         self.options.history_keeper.fill_status(machine, status);
