@@ -61,7 +61,10 @@ impl World<'_> {
         let Some(namespace) = directory.namespaces.get(&id).filter(|namespace| namespace.is_live()) else { return Ok(()) };
         let name = namespace.name.clone();
         if namespace.lifecycle != Lifecycle::Ready {
-            let report = GroupReport { id, name, is_per_key: false, configuration: namespace.configuration.clone() };
+            // A provisional epoch ends with the first reconfiguration. Here it gains nothing from a clock, as if that were far behind.
+            let mut configuration = namespace.configuration.clone();
+            configuration.epoch.0 += u64::from(std::mem::take(&mut configuration.is_provisional));
+            let report = GroupReport { id, name, is_per_key: false, configuration };
             return self.execute_in_directory(DirectoryCommand::Report(report));
         }
 

@@ -45,7 +45,7 @@ impl Ledger {
         self.record_renewal(command.as_ref(), applied)?;
 
         // A successor that starts sealed may resolve a part again, whose writes a child has had from its predecessor.
-        let is_hidden = shard.is_successor() && !shard.is_serving;
+        let is_hidden = !shard.has_served;
         for record in &applied.records {
             let entry = record.key_value();
             if !is_hidden {

@@ -110,7 +110,7 @@ impl World<'_> {
     fn check_service(&mut self, id: GroupId) -> Result<(), Violation> {
         let shard = self.shard_mut(id);
         let was_serving = shard.is_serving;
-        shard.is_serving = shard.answers_reads();
+        shard.update_service();
         if was_serving || !shard.is_serving {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use super::keys::{self, GROWING_ROUTE, KeyKind, REGIONS, Value};
 use super::shard::FOLLOWER;
-use super::world::{KEYSPACE, MACHINE_COUNT, Sender, World};
+use super::world::{DIRECTORY_MACHINE, KEYSPACE, MACHINE_COUNT, Sender, World};
 use bytes::Bytes;
 use concur_base::{GroupId, Wire};
 use concur_directory::{
@@ -57,8 +57,10 @@ impl World<'_> {
         let request = DirectoryRequest::change_keyspace(KEYSPACE, KeyspaceChange::SetShardCount { prefix, shard_count });
         let (request, _) = request.into_parts(self.rng.next_u64());
         // The directory refuses while a shard is being recovered, and the operator then tries again.
-        if let Ok(Some(command)) = self.prepare(request, Availability::default()) {
-            self.send_to_directory(command);
+        match self.prepare(request, Availability::default()) {
+            Ok(Some(command)) => self.send_to_directory(command),
+            Ok(None) => {}
+            Err(error) => self.note(DIRECTORY_MACHINE, || format!("the directory refuses {shard_count} shards: {error}")),
         }
     }
 
@@ -99,7 +101,9 @@ impl World<'_> {
     }
 
     fn may_cancel(&mut self) -> bool {
-        !self.is_healed && self.operator.remaining_cancellations > 0 && self.rng.chance(50_000)
+        // A recovered directory may have forgotten the switch, so that is the most dangerous time for it.
+        let per_million = if self.directory().is_paused() { 500_000 } else { 50_000 };
+        !self.is_healed && self.operator.remaining_cancellations > 0 && self.rng.chance(per_million)
     }
 
     /// Gives each part that is in doubt the outcome of its home's part.

@@ -77,10 +77,10 @@ impl World<'_> {
         shard.is_running = false;
 
         let lost_count = shard.log.len() - shard.replicas[FOLLOWER].applied_count;
-        let has_served = shard.place.parent.is_none() || shard.kv().growth_status().opened_at.is_some();
+        let has_own_writes = !shard.kv().growth_phase().is_closed();
         let machine = shard.machine;
         let name = shard.place.name.clone();
-        self.ledger.has_lost_writes |= has_served && lost_count > 0;
+        self.ledger.has_lost_writes |= has_own_writes && lost_count > 0;
         self.note(machine, || format!("{name} loses its quorum, and its last {lost_count} entries"));
     }
 

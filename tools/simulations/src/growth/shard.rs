@@ -39,6 +39,8 @@ pub(super) struct Shard {
     pub(super) reference: BTreeMap<Bytes, KeyValue>,
     /// Whether it has answered a read after its last command.
     pub(super) is_serving: bool,
+    /// Whether it has ever answered one.
+    pub(super) has_served: bool,
 }
 
 /// A shard's name, and its share of the keys.
@@ -92,12 +94,13 @@ impl Shard {
             skip: Duration::ZERO,
             reference: BTreeMap::new(),
             is_serving: false,
+            has_served: false,
         };
 
         // The first tick switches the store to group time.
         shard.append(Entry::Tick { skipped_ms: 0, elapsed_ms: 0 });
         shard.reference = shard.read_keys(RangeQuery::range([0], [0]));
-        shard.is_serving = shard.answers_reads();
+        shard.update_service();
         Ok(shard)
     }
 
@@ -141,10 +144,11 @@ impl Shard {
         answer.kvs.into_iter().map(|entry| (entry.key.clone(), entry)).collect()
     }
 
-    /// Whether a client would get an answer to a strong read.
-    pub(super) fn answers_reads(&self) -> bool {
+    /// Finds out whether a client would get an answer to a strong read.
+    pub(super) fn update_service(&mut self) {
         let answer = self.kv().answer_as(&Account::Nobody, &Query::Range(RangeQuery::key("any")));
-        matches!(answer, Answer::Range(_)) && !self.is_blank_child(LEADER)
+        self.is_serving = matches!(answer, Answer::Range(_)) && !self.is_blank_child(LEADER);
+        self.has_served |= self.is_serving;
     }
 
     /// Whether a replica is a child that has had no import. Its store does not know that, so its node refuses the clients.
