@@ -10,7 +10,7 @@ use crate::queries::QueryConnection;
 use crate::queries::catalog::ImportQuery;
 use bytes::Bytes;
 use concur_base::GroupId;
-use concur_directory::{Directory, peer_address};
+use concur_directory::{Directory, RegionRule, peer_address};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -35,10 +35,7 @@ impl DirectoryHandle {
     pub(crate) async fn handle_import_query(self, query: ImportQuery) -> Option<Bytes> {
         let directory = self.local_copy()?;
         let rule = &directory.namespaces.get(&query.child)?.spec.regions;
-        // The node's own record of its region counts, whatever the directory says of its name.
-        let region = &self.0.node.local_identity.region;
-        let is_allowed = directory.allowed_regions(rule).is_none_or(|regions| regions.contains(region));
-        if query.node != self.node_name() || !is_allowed {
+        if !may_receive(&directory, rule, &query, self.node_name(), &self.0.node.local_identity.region) {
             return None;
         }
 
@@ -59,8 +56,10 @@ impl ImportLink {
     /// Returns the child's reply to a request, or `None` if the voter gave none within `timeout`. The request may still take effect.
     pub async fn call(&mut self, request: Bytes, timeout: Duration) -> Option<Bytes> {
         let directory = self.directory.local_copy()?;
-        let unreachable = self.directory.0.availability.borrow().unreachable.clone();
-        let voters = allowed_voters(&directory, self.parent, self.child, &unreachable);
+        let parent = directory.namespaces.get(&self.parent)?;
+        let child = directory.namespaces.get(&self.child)?;
+        let reachable_voters = &child.voters() - &self.directory.0.availability.borrow().unreachable;
+        let voters = allowed_nodes(&directory, [&parent.spec.regions, &child.spec.regions], reachable_voters);
 
         let (node, mut connection) = match self.receiver.take().filter(|(node, _)| voters.contains(node)) {
             Some(receiver) => receiver,
@@ -98,9 +97,49 @@ impl ImportLink {
     }
 }
 
-/// The child's reachable voters that the rules of both shards allow.
-fn allowed_voters(directory: &Directory, parent: GroupId, child: GroupId, unreachable: &BTreeSet<String>) -> Vec<String> {
-    let (Some(parent), Some(child)) = (directory.namespaces.get(&parent), directory.namespaces.get(&child)) else { return Vec::new() };
-    let is_allowed = |name: &&String| directory.allows_node(&parent.spec.regions, name) && directory.allows_node(&child.spec.regions, name);
-    child.voters().difference(unreachable).filter(is_allowed).cloned().collect()
+/// The nodes that the rules of both shards allow.
+fn allowed_nodes(directory: &Directory, rules: [&RegionRule; 2], nodes: BTreeSet<String>) -> Vec<String> {
+    nodes.into_iter().filter(|name| rules.iter().all(|rule| directory.allows_node(rule, name))).collect()
+}
+
+/// The receiver's own record of its region counts, whatever the directory says of its name.
+fn may_receive(directory: &Directory, rule: &RegionRule, query: &ImportQuery, own_name: &str, own_region: &str) -> bool {
+    query.node == own_name && directory.allowed_regions(rule).is_none_or(|regions| regions.contains(own_region))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directory() -> Directory {
+        let mut directory = Directory::default();
+        for (name, region) in [("n1", "paris"), ("n2", "ohio"), ("n3", "")] {
+            directory.nodes.entry(name.into()).or_default().region = region.into();
+        }
+        directory.regions.entry("paris".into()).or_default().jurisdictions.insert("eu".into());
+        directory
+    }
+
+    #[test]
+    fn sender_chooses_only_nodes_that_both_rules_allow() {
+        let directory = directory();
+        let eu = RegionRule::Jurisdiction("eu".into());
+        let choose = |rules| allowed_nodes(&directory, rules, ["n1", "n2", "n3", "unlisted"].map(String::from).into());
+
+        assert_eq!(choose([&eu, &RegionRule::Anywhere]), ["n1"]);
+        assert_eq!(choose([&RegionRule::Anywhere, &eu]), ["n1"]);
+        assert_eq!(choose([&RegionRule::Anywhere, &RegionRule::Anywhere]).len(), 4);
+    }
+
+    #[test]
+    fn receiver_needs_the_expected_name_and_an_allowed_region() {
+        let directory = directory();
+        let eu = RegionRule::Jurisdiction("eu".into());
+        let query = ImportQuery { child: GroupId(7), node: "n1".into(), request: Bytes::new() };
+
+        assert!(may_receive(&directory, &eu, &query, "n1", "paris"));
+        assert!(!may_receive(&directory, &eu, &query, "n1", "ohio"));
+        assert!(!may_receive(&directory, &eu, &query, "n1", ""));
+        assert!(!may_receive(&directory, &RegionRule::Anywhere, &query, "n2", "ohio"));
+    }
 }
