@@ -158,8 +158,25 @@ func reportFailure(ctx context.Context, parts []*partState, failure *partFailure
 		for _, p := range parts {
 			p.router.ticket.Store(nil)
 		}
+		if len(parts) > 1 && rejectionOf(failure.err) != nil && CauseOf(failure.err) == "" {
+			if err := findRemovedShard(ctx, parts); err != nil {
+				return err
+			}
+		}
 	}
 	return failure.part.describeError(ctx, failure.err)
+}
+
+// findRemovedShard returns the error of a removed parent. The other shards refuse its transactions without a cause, as outside their scope.
+func findRemovedShard(ctx context.Context, parts []*partState) error {
+	return forEachInRound(ctx, len(parts), len(parts), func(ctx context.Context, index int) error {
+		if p := parts[index]; p.router.isShard {
+			if _, err := p.begin(ctx, true); replacedNamespace(err) != "" {
+				return p.describeError(ctx, err)
+			}
+		}
+		return nil
+	})
 }
 
 func isTransactionStep(method string) bool {

@@ -295,6 +295,23 @@ def test_running_jobs_continue_through_two_growths(admin, node, connect):
 
 
 @pytest.mark.slow
+def test_transaction_whose_home_was_removed_is_repeated(admin, node, connect, monkeypatch):
+    """With a recent ticket, the client first asks the other shard, which does not know the home."""
+    monkeypatch.setattr("concurdb._client.participant._TICKET_REUSE_SECONDS", TIMEOUT_SECONDS)
+    monkeypatch.setattr("concurdb._client.location._REFRESH_SECONDS", TIMEOUT_SECONDS)
+    writer = create(admin, 1)
+    admin.add_route(writer.name, "us/", shards=1, replicas=1)
+    sleeper = connect(node.address).keyspace(writer.name)
+    puts = [Put("eu/a", ""), Put("us/a", "")]
+    sleeper.txn(success=puts)
+
+    grow(admin, writer.name, 2)
+    remove_parents(admin, writer.name)
+    assert sleeper.txn(success=puts)
+    assert [item.version for item in writer.range(prefix="")] == [2, 2]
+
+
+@pytest.mark.slow
 def test_function_that_spans_the_growth_sees_its_own_writes(admin, node, connect):
     keyspace = connect(node.address).keyspace(create(admin, 1).name)
     seen = []
@@ -316,7 +333,7 @@ def test_user_logs_in_again_at_the_children(connect):
     with running_cluster(1, root_password="secret") as servers, concurdb.connect(servers.endpoints, user="root", password="secret") as admin:
         servers.run("keyspace create players")
         servers.run("keyspace add-route players eu/ --shards 2 --replicas 1")
-        servers.run("user add app --password hunter --keyspace players")
+        servers.run("user add app:hunter --keyspace players")
         servers.run("user grant-role app root --keyspace players")
         keyspace = connect(servers.endpoints, user="app", password="hunter").keyspace("players")
 

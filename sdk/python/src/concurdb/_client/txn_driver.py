@@ -9,7 +9,7 @@ from typing import NamedTuple, Self
 
 from .._error import ConcurError
 from .coordinator import Answer, Call, Coordinator, Mode, NewAttempt, Outcome
-from .errors import Closed, Conflict, OutcomeUnknown, Rejected, Unavailable
+from .errors import Closed, Conflict, NamespaceReplaced, OutcomeUnknown, Rejected, Unavailable
 from .function_scope import check_nested_commit, is_inside_function, record_writes
 from .messages import Put, Txn
 from .participant import Participant, Ticket
@@ -115,6 +115,8 @@ class Driver:
         if coordinator.result.outcome is Outcome.REFUSED:
             for store in stores:
                 store.ticket = None
+            if coordinator.result.error and not coordinator.result.error.cause:
+                await self._report_removed_shard(stores)
         elif coordinator.result.outcome is Outcome.OK:
             for part in parts:
                 record_writes(part.store, part.txn.success)
@@ -137,6 +139,15 @@ class Driver:
             stopped.set()
             # A late renewal would bring back a released reservation.
             await idle.acquire(_ROUND_SECONDS_MAX)
+
+    async def _report_removed_shard(self, stores: Sequence[Participant]) -> None:
+        """The other shards refuse a transaction without a cause if its home has left their scope, as a removed parent has."""
+        if len(stores) > 1:
+            try:
+                await self.begin([store for store in stores if store.router.shards])
+            except ConcurError as error:
+                if isinstance(error, NamespaceReplaced):
+                    raise
 
     async def _check_support(self, part: Part) -> None:
         """Earlier releases would ignore a put's TTL."""
