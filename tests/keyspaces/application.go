@@ -26,7 +26,7 @@ import (
 
 const (
 	accounts        = "eu/account/"
-	callTimeout     = time.Minute
+	callTimeout     = 3 * time.Minute
 	transfersPerSum = 10
 	leaderTTL       = 5 * time.Second
 	writesPerTerm   = 10

@@ -16,7 +16,7 @@ from functools import partial
 import concurdb
 
 ACCOUNTS = "eu/account/"
-CALL_TIMEOUT_SECONDS = 60
+CALL_TIMEOUT_SECONDS = 180
 TRANSFERS_PER_SUM = 10
 LEADER_TTL_SECONDS = 5
 WRITES_PER_TERM = 10

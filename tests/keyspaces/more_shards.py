@@ -81,7 +81,7 @@ class BankCluster(Cluster):
     def open_bank(self, filler_mib):
         self.start()
         self.run(APPLY)
-        for command in ("role add app", "role grant-permission app readwrite eu/ --prefix", f"user add app --password {PASSWORD}", "user grant-role app app"):
+        for command in ("role add app", "role grant-permission app readwrite eu/ --prefix", f"user add app:{PASSWORD}", "user grant-role app app"):
             self.run(f"{command} --keyspace bank")
 
         with self.connect() as client:
