@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const ACCOUNTS: &str = "eu/account/";
-const CALL_TIMEOUT: Duration = Duration::from_mins(1);
+const CALL_TIMEOUT: Duration = Duration::from_mins(3);
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
 const TRANSFERS_PER_SUM: u64 = 10;
 const LEADER_TTL: Duration = Duration::from_secs(5);

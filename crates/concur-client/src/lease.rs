@@ -5,11 +5,12 @@
 //! lease protects must check a [fencing token](crate::FencingToken).
 //!
 //! A lease belongs to the history of its grant. A restore or a recovery may bring it back, but its holder has lost it and no longer renews it.
-//! The same holds for the new shards of a growth, which get the leases of their keys.
+//!
+//! A growth ends a lease too. The new shards keep it for a whole TTL, so a lock's holder may still use its lock-delay to stop.
 
 pub(crate) mod keep_alive;
 
-use crate::error::{is_history_ended, is_shard_split};
+use crate::error::is_shard_split;
 use crate::{ClientError, KeepAlive, Store};
 use concur_kv::{Command, KvError, LeaseId, Reply};
 use std::time::Duration;
@@ -94,6 +95,7 @@ impl Lease {
             let mut history_epoch = client.inner.token_tracker.watch_history();
             self.lose_after(async move {
                 let _ = history_epoch.wait_for(|epoch| *epoch > own_epoch).await;
+                Duration::ZERO
             });
         }
     }
@@ -103,12 +105,12 @@ impl Lease {
         self.expiry.send_replace(Duration::ZERO);
     }
 
-    /// Counts the lease as lost, and stops its renewals, once `event` completes.
-    pub(crate) fn lose_after(&mut self, event: impl Future<Output = ()> + Send + 'static) {
+    /// Counts the lease as lost, and stops its renewals, once `event` has completed and the time that it returns has passed.
+    pub(crate) fn lose_after(&mut self, event: impl Future<Output = Duration> + Send + 'static) {
         let expiry = self.expiry.clone();
         self.tasks.spawn(async move {
-            event.await;
-            expiry.send_replace(Duration::ZERO);
+            let delay = event.await;
+            expiry.send_modify(|expires_at| *expires_at = now().saturating_add(delay).min(*expires_at));
         });
     }
 
@@ -191,11 +193,6 @@ pub(crate) async fn send_revoke(store: &Store, id: LeaseId) -> Result<(), Client
     store.in_self_or_children(revoke).await
 }
 
-/// Whether an error shows that the store in which a lease was granted has ended.
-pub(crate) fn ends_leases(error: &ClientError) -> bool {
-    is_history_ended(error) || is_shard_split(error)
-}
-
 async fn renew_until_lost(mut keep_alive: KeepAlive, expiry: watch::Sender<Duration>) {
     let mut changes = expiry.subscribe();
     loop {
@@ -211,6 +208,7 @@ async fn renew_until_lost(mut keep_alive: KeepAlive, expiry: watch::Sender<Durat
             // The process may have been paused, and reported the loss already.
             Ok(_) if now() < *expires_at => *expires_at = keep_alive.expires_at(),
             Err(ClientError::Store(KvError::LeaseNotFound)) => *expires_at = Duration::ZERO,
+            Err(error) if is_shard_split(&error) => *expires_at = now().saturating_add(keep_alive.lock_delay).min(*expires_at),
             _ => {}
         });
     }

@@ -7,8 +7,8 @@ pub(crate) mod election;
 pub(crate) mod leader_loop;
 pub(crate) mod queue;
 
-use crate::error::{is_history_ended, log_denial};
-use crate::lease::{Lease, ends_leases, send_revoke};
+use crate::error::{is_history_ended, is_shard_split, log_denial};
+use crate::lease::{Lease, send_revoke};
 use crate::retry::outage::{retry_if_lazy, retry_until};
 use crate::watch::ResumingWatch;
 use crate::{ClientError, KeepAlive, Stamped, Store, Watch};
@@ -150,7 +150,8 @@ concur_base::debug_as_display!(LockError);
 pub enum LockState {
     /// The last renewal was sent within the time to live.
     Held,
-    /// The time to live has passed, but not the lock-delay: start no new work. A renewal makes the lock held again.
+    /// The time to live has passed, but not the lock-delay: start no new work. A renewal makes the lock held again. A keyspace's growth also
+    /// leaves a holder only its lock-delay.
     Jeopardy,
     /// Another client may hold the lock. This state is final.
     Lost,
@@ -242,7 +243,7 @@ impl Lock {
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         let Some(txn) = self.sequencer.proclaim(Bytes::copy_from_slice(value.as_ref())) else { return Ok(false) };
         match self.bound_store().run_txn(txn).await {
-            Err(error) if ends_leases(&error) => Ok(false),
+            Err(error) if is_history_ended(&error) || is_shard_split(&error) => Ok(false),
             result => Ok(result?.value.succeeded),
         }
     }
@@ -373,7 +374,7 @@ impl Store {
             let store = contender.lease.bound_store.clone();
             match store.acquire_with_lease(&mut contender.lease, options.lock_delay, acquisition, deadline).await {
                 Ok(sequencer) => {
-                    contender.lease.lose_after(store.wait_for_loss(sequencer.clone(), is_per_key));
+                    contender.lease.lose_after(store.wait_for_loss(sequencer.clone(), is_per_key, options.lock_delay));
                     return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay });
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
@@ -414,15 +415,17 @@ impl Store {
         Ok(sequencer.held_until(&reply.value))
     }
 
-    /// Returns once a read shows that the acquisition has ended. While reads fail, the lease decides.
-    async fn wait_for_loss(self, sequencer: Sequencer, is_per_key: bool) {
+    /// Waits until a read shows that the acquisition ends, and returns the time that its holder has left. While reads fail, the lease
+    /// decides.
+    async fn wait_for_loss(self, sequencer: Sequencer, is_per_key: bool, lock_delay: Duration) -> Duration {
         tokio::time::sleep(WATCH_DELAY).await;
         let mut permit = None;
         loop {
             permit = permit.or_else(|| HOLDER_PERMITS.try_acquire().ok());
             match self.held_until(&sequencer).await {
-                Ok(None) => return,
-                Err(error) if ends_leases(&error) => return,
+                Ok(None) => return Duration::ZERO,
+                Err(error) if is_history_ended(&error) => return Duration::ZERO,
+                Err(error) if is_shard_split(&error) => return lock_delay,
                 _ if permit.is_none() => tokio::time::sleep(SLOW_POLL_INTERVAL).await,
                 Ok(Some((change, deletion))) if !is_per_key => tokio::select! {
                     () = wait_for_change(&self, change) => {}

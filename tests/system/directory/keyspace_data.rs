@@ -78,6 +78,18 @@ async fn ranges_transactions_and_watches_span_shards() {
     assert_eq!((answer.count, answer.more, &answer.kvs[11].key[..]), (19, true, &b"eu/07"[..]));
     assert_eq!(keyspace.range("a", "z").limit(12).descending().await.unwrap(), answer);
 
+    // Each form of a listing has the cursor that leads to the next change.
+    for (index, selection) in ["eu/ --prefix", "eu/ --prefix --atomic", "eu/ --prefix --limit 1", "eu/01"].into_iter().enumerate() {
+        let listing = fleet.json(&format!("get {selection} --keyspace k"));
+        keyspace.put("eu/01", index.to_string()).await.unwrap();
+
+        let cursor = listing["cursor"].as_str().unwrap();
+        let change = fleet.json(&format!("watch eu/01 --keyspace k --cursor {cursor} --count 1"));
+        assert_eq!(change["value"], index.to_string(), "{selection}");
+    }
+    fleet.command("lock eu/job --keyspace k -- true").assert_fails_with(3, &["give it a tag"]);
+    fleet.run("lock eu/{job} --keyspace k -- true");
+
     check_strong_ranges_see_whole_transactions(&create(&fleet, "bank", &["a/ --shards 2"])).await;
 
     let swap = ["--if", "value eu/00 = old", "--then", "get eu/08 us/01", "--then", "put us/00 new", "--then", "put eu/00 new"];

@@ -6,9 +6,9 @@ use super::router::{Router, name_shard};
 use crate::watch::ResumingWatch;
 use crate::watch::read_ahead::BatchSender;
 use crate::{ClientError, Store, Watch};
-use concur_kv::Revision;
 use concur_kv::keyspace::{ShardRange, WatchCursor};
-use concur_kv_api::backend::Batch;
+use concur_kv::{KvError, RangeQuery, Revision};
+use concur_kv_api::backend::{Batch, SingleStore};
 use concur_kv_api::error::position_outdated;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl ShardWatch {
             let mut watch = watch.clone();
             if let Some(cursor) = &mut watch.cursor {
                 if let Some(position) = cursor.start_revision(&parent.shard)
-                    && Self::has_revision_before(&store, &child, position).await?
+                    && Self::is_beyond_opening(&store, &child, position).await?
                 {
                     return Err(position_outdated(&parent.shard));
                 }
@@ -94,17 +94,17 @@ impl ShardWatch {
         router.repeat_in_children(parent.clone(), error, open_child).await
     }
 
-    /// No position of a parent is beyond its children's first revision, unless it is from another history. It would then skip changes, and
-    /// the parent may no longer exist to refuse it.
-    async fn has_revision_before(store: &Store, child: &ShardRange, position: Revision) -> Result<bool, ClientError> {
+    /// Whether a parent's position is beyond its child's first revision, which means that it is from another history. It would skip
+    /// changes, and the parent may no longer exist to refuse it.
+    async fn is_beyond_opening(store: &Store, child: &ShardRange, position: Revision) -> Result<bool, ClientError> {
         if position <= Revision::EMPTY {
             return Ok(false);
         }
-        let probe = Watch::range(&child.key, &child.range_end).starting_at(Revision(position.0 - 1));
-        match Self::open(store, child, probe).await {
-            Ok(_) => Ok(true),
-            Err(ClientError::Compacted { .. }) => Ok(false),
-            Err(error) => Err(error),
+        let probe = RangeQuery { revision: Revision(position.0 - 1), count_only: true, ..RangeQuery::range(&child.key, &child.range_end) };
+        match store.run_strong_range(probe).await {
+            Ok(_) | Err(ClientError::Store(KvError::FutureRevision)) => Ok(true),
+            Err(ClientError::Store(KvError::Compacted)) => Ok(false),
+            Err(error) => Err(name_shard(&child.shard, error)),
         }
     }
 }

@@ -6,7 +6,8 @@
 
 use crate::connection::members::NodeChannel;
 use crate::connection::nearest::{NearestMember, Route};
-use crate::lease::{ends_leases, now};
+use crate::error::is_history_ended;
+use crate::lease::now;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use concur_base::Wire;
@@ -39,7 +40,7 @@ pub struct KeepAlive {
     uses_etcd_api: bool,
     ttl: Duration,
     /// The end of the TTL, on which the holder does not rely.
-    lock_delay: Duration,
+    pub(super) lock_delay: Duration,
     /// When the last successful renewal was sent.
     renewed_at: Duration,
     due_at: Duration,
@@ -195,7 +196,7 @@ impl KeepAlive {
 
 async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> {
     match store.execute(Command::LeaseRenew { ids: vec![id] }).await {
-        Err(error) if ends_leases(&error) => Err(KvError::LeaseNotFound.into()),
+        Err(error) if is_history_ended(&error) => Err(KvError::LeaseNotFound.into()),
         result => renewed_ttl_s(result?.value),
     }
 }

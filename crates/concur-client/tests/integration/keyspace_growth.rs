@@ -9,8 +9,8 @@ use concur_client::admin::{Admin, EraseOptions, StoreClient};
 use concur_client::directory::{Consent, DirectoryRequest, KeyspaceChange};
 use concur_client::kv::{Compare, DeleteRange, HistoryError, HistoryFilter, KvError, Put, RangeQuery, Txn};
 use concur_client::{
-    CacheOptions, ClientError, ErrorCause, Keyspace, Level, LockOptions, Login, MemberClients, Options, ReadToken, Watch, WatchCursor,
-    Watcher,
+    CacheOptions, ClientError, ErrorCause, Keyspace, Level, LockOptions, LockState, Login, MemberClients, Options, ReadToken, Watch,
+    WatchCursor, Watcher,
 };
 use concur_kv_api::backend::SingleStore;
 use concur_testkit::TIMEOUT;
@@ -140,7 +140,8 @@ async fn assert_calls_follow(mut outdated: Vec<Keyspace>, prefix: &str) {
 }
 
 #[tokio::test]
-async fn calls_with_outdated_routes_are_applied_once_before_and_after_the_parents_removal() {
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_calls_with_outdated_routes_are_applied_once_before_and_after_the_parents_removal() {
     const CALL_COUNT: usize = 13;
     let fixture = Fixture::start().await;
     let players = fixture.client().await;
@@ -194,7 +195,8 @@ async fn calls_with_outdated_routes_are_applied_once_before_and_after_the_parent
 }
 
 #[tokio::test]
-async fn watches_and_cursors_have_no_gap_or_repeat_through_two_growths() {
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_watches_and_cursors_have_no_gap_or_repeat_through_two_growths() {
     let fixture = Fixture::start().await;
     let players = fixture.client().await;
     let watch_after = async |cursor: &WatchCursor| players.watch(Watch::prefix("key/").after(cursor)).await;
@@ -229,7 +231,8 @@ async fn watches_and_cursors_have_no_gap_or_repeat_through_two_growths() {
     let watch_key_after = async |cursor: &WatchCursor| players.watch(Watch::key(&key).after(cursor)).await;
     remove_parents(&fixture.admin).await;
 
-    assert!(matches!(watch_key_after(&listed).await, Err(ClientError::Compacted { .. })));
+    let mut lagging = watch_key_after(&listed).await.unwrap();
+    assert!(matches!(lagging.next().await, Some(Err(ClientError::Compacted { .. }))));
     let mut from_another_history = caught_up.clone();
     for shard in caught_up.shards() {
         from_another_history.advance(shard, caught_up.start_revision(shard).unwrap());
@@ -286,6 +289,7 @@ async fn holders_lose_their_locks_once_and_the_other_recipes_continue() {
     let options = || LockOptions::new(LONG_TTL);
 
     let held = players.lock("{a}/lock", LONG_TTL).await.unwrap();
+    let delayed = players.acquire("{a}/delayed", options().with_lock_delay(LONG_TTL)).await.unwrap();
     let waiting_client = fixture.client().await;
     let waiter = tokio::spawn(async move { waiting_client.lock("{a}/lock", LONG_TTL).await });
 
@@ -310,6 +314,7 @@ async fn holders_lose_their_locks_once_and_the_other_recipes_continue() {
     grow(&fixture.admin, 4).await;
 
     tokio::time::timeout(TIMEOUT, held.lost()).await.unwrap();
+    assert_eq!(tokio::time::timeout(TIMEOUT, delayed.changed(LockState::Held)).await.unwrap(), LockState::Jeopardy);
     let guarded = players.run(|txn| {
         let held = &held;
         async move {
