@@ -7,7 +7,7 @@ use crate::transactions::TransactionStore;
 use bytes::Bytes;
 use concur_access::AccessControl;
 use concur_base::{GroupId, Time, Wire};
-use concur_directory::{Directory, GrowthStage, ParentOrder, ParentPhase, ParentProgress};
+use concur_directory::{Command, Directory, GrowthStage, ParentOrder, ParentPhase, ParentProgress};
 use concur_kv::cross_txn::{CrossCommand, CrossReply};
 use concur_kv::keyspace::growth::{
     GROWTH_LEVEL, GrowthAction, GrowthCommand, GrowthDriver, GrowthGoal, GrowthMilestone, GrowthOrder, GrowthPhase, GrowthReport, Import,
@@ -44,11 +44,14 @@ pub async fn maintain_growths(access: &AccessControl) {
         let Some(copy) = directory.local_copy() else { continue };
 
         for group in access.namespaces.groups.all() {
-            if !running.contains_key(&group.id)
-                && group.service::<StoreHandle>().is_some_and(|store| needs_driver(store, &copy, group.id))
-                && let Some(store) = TransactionStore::of(&group, access.timeout)
-            {
+            let is_due = !running.contains_key(&group.id) && group.service::<StoreHandle>().is_some_and(is_led_here);
+            let Some(store) = is_due.then(|| TransactionStore::of(&group, access.timeout)).flatten() else { continue };
+            if needs_driver(&store.handle, &copy, group.id) {
                 running.insert(group.id, tasks.spawn(ParentJob::new(store, directory.clone()).run()));
+            } else if !store.handle.serving_state().may_be_closed()
+                && let Some(report) = copy.opening_report(group.id)
+            {
+                running.insert(group.id, tasks.spawn(report_opening(store, directory.clone(), report)));
             }
         }
 
@@ -59,21 +62,30 @@ pub async fn maintain_growths(access: &AccessControl) {
     }
 }
 
-/// Whether this node leads the store, and a growth has work for it.
-fn needs_driver(store: &StoreHandle, directory: &Directory, id: GroupId) -> bool {
+fn is_led_here(store: &StoreHandle) -> bool {
     let state = store.serving_state();
-    if state.identity().is_none_or(|identity| identity.member != state.leader()) {
-        return false;
-    }
+    state.identity().is_some_and(|identity| identity.member == state.leader())
+}
 
+/// Whether a growth has work for the store's leader.
+fn needs_driver(store: &StoreHandle, directory: &Directory, id: GroupId) -> bool {
     // The directory forgets a final report if a recovery has outdated it.
-    let phase = state.growth_phase();
+    let phase = store.serving_state().growth_phase();
     match directory.parent_order(id).map(|order| order.reported.phase) {
         None => matches!(phase, GrowthPhase::Copying { .. }),
         Some(ParentPhase::Opened) => !phase.is_sealed(),
         Some(ParentPhase::Dropped) => phase != GrowthPhase::Idle,
         Some(_) => true,
     }
+}
+
+/// A child reports its own opening, because its parent may be lost before that has reported it.
+async fn report_opening(store: TransactionStore, directory: DirectoryHandle, report: Command) -> Option<()> {
+    let is_open = store.read(Level::Strong, Kv::growth_status).await.is_ok_and(|status| status.opened_at.is_some());
+    if !is_open || !directory.report(report, GROWTH_LEVEL).await {
+        tokio::time::sleep(REPORT_RETRY_DELAY).await;
+    }
+    Some(())
 }
 
 /// The work for one parent, while this node leads it.
@@ -107,7 +119,7 @@ impl ParentJob {
 
         loop {
             let copy = changes.borrow_and_update().clone()?;
-            if !needs_driver(&self.store.handle, &copy, self.store.id.group) {
+            if !is_led_here(&self.store.handle) || !needs_driver(&self.store.handle, &copy, self.store.id.group) {
                 return Some(());
             }
             let order = copy.parent_order(self.store.id.group);
