@@ -78,9 +78,16 @@ struct Position {
 }
 
 impl RunningMember {
-    /// Returns the store of a namespace, if this member votes in it.
+    /// Returns the store of a namespace, if this member votes in it. A growth's new shard has none until it has opened.
     pub fn store(&self, namespace: &str) -> Option<Store> {
         let group = self.group(namespace)?;
+        let service = group.service::<StoreHandle>()?.clone();
+        // Before its first import, such a store would itself accept requests.
+        let is_child = || self.directory_handle().local_copy().is_some_and(|directory| directory.is_growth_child(&group.name));
+        if service.serving_state().may_be_closed() && is_child() {
+            return None;
+        }
+
         let region = self.view(namespace).and_then(|view| Some(view.configuration.member_by_name(&self.name)?.region.clone()));
         let inner = StoreInner {
             namespace: group.name.as_str().into(),
@@ -88,7 +95,7 @@ impl RunningMember {
             member_name: self.name.clone(),
             region: region.unwrap_or_default(),
             handle: group.handle()?,
-            service: group.service::<StoreHandle>()?.clone(),
+            service,
             default_read_level: self.own_read_level(namespace).or(self.default_read_levels.get(namespace).copied()).unwrap_or_default(),
             position: Mutex::default(),
         };

@@ -211,6 +211,9 @@ impl Denial {
                     | KvError::RootRoleNotExist
                     | KvError::LeaseExists
                     | KvError::NoSpace
+                    | KvError::ShardSplit
+                    | KvError::ShardClosed
+                    | KvError::ShardGrowing
             ),
             Self::Authentication(AuthError::PasswordTooLong | AuthError::VerifyOnlyKey) => false,
             Self::Authentication(AuthError::Unavailable(error)) | Self::StoreRequest(error) | Self::UsersUnconfirmed(error) => {

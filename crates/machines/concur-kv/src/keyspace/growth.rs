@@ -25,6 +25,7 @@ mod command;
 mod driver;
 mod export;
 mod import;
+mod parent;
 mod refusals;
 mod state;
 

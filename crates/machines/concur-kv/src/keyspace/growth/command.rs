@@ -1,6 +1,5 @@
 //! The commands of a growth, and the reasons why a store refuses one.
 
-use crate::lease::LeaseTerms;
 use crate::{AuthRevision, LeaseId, Revision};
 use bytes::Bytes;
 use concur_base::{Epoch, wire_enum, wire_struct};
@@ -42,7 +41,7 @@ pub struct Import {
     pub(super) to: ImportPosition,
     /// Encoded records, in the order of their ids.
     pub(super) records: Vec<Bytes>,
-    /// The leases of those records. [`LeaseTerms`] is encoded only at the end of a value.
+    /// The leases of those records. `LeaseTerms` is encoded only at the end of a value.
     pub(super) leases: BTreeMap<LeaseId, Bytes>,
     /// State entries of users and roles.
     pub(super) auth_entries: Vec<(Bytes, Bytes)>,
@@ -109,10 +108,6 @@ impl Import {
     /// Whether it only advances the child's position.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty() && self.auth_entries.is_empty() && !self.opens()
-    }
-
-    pub(super) fn add_lease(&mut self, id: LeaseId, terms: LeaseTerms) {
-        self.leases.insert(id, concur_base::Wire::to_bytes(&terms));
     }
 }
 

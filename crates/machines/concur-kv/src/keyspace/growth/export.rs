@@ -7,7 +7,7 @@ use super::state::{GrowthPhase, Parent};
 use crate::keyspace::shard_index;
 use crate::values::verify_hash;
 use crate::{Kv, LeaseId, Record};
-use concur_base::{Epoch, StateLost};
+use concur_base::{Epoch, StateLost, Wire};
 use std::collections::BTreeMap;
 
 /// A page ends before it would have read more. Only its first version, user or role may be larger.
@@ -106,7 +106,7 @@ impl PageBuilder<'_> {
         let Some(import) = self.page.imports.get_mut(&shard_index(view.key, self.parent.count)) else { return true };
         import.records.push(record.to_shared_bytes());
         if let Some(lease) = self.kv.leases.by_id.get(&view.lease).filter(|_| view.lease != LeaseId::NONE) {
-            import.add_lease(view.lease, lease.terms);
+            import.leases.insert(view.lease, lease.terms.to_bytes());
         }
         true
     }
