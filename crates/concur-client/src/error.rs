@@ -14,6 +14,11 @@ use concur_proto::metadata::{NOT_APPLIED, REASON};
 use std::error::Error;
 use tonic::{Code, Status};
 
+/// Whether a request had no effect, and a growth may have replaced its shard.
+pub(crate) fn may_be_replaced(error: &ClientError) -> bool {
+    is_shard_split(error) || is_unknown_namespace(error)
+}
+
 /// The cause and the message of a status.
 pub(crate) fn status_failure(status: &Status) -> Failure {
     Failure::new(Cause::reported_by(status), root_cause_message(status))

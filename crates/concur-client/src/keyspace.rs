@@ -1,7 +1,7 @@
 //! [`Keyspace`]: one name over many stores.
 
 mod backend;
-pub(crate) mod growth;
+mod growth;
 mod locks;
 mod names;
 mod pages;
@@ -16,7 +16,7 @@ pub use pages::Pages;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::error::failure_in;
 use crate::retry::outage::retry_if_lazy;
-use crate::{Client, ClientError, Level, Options, ReadOptions, Store};
+use crate::{ClientError, Level, Options, ReadOptions, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::{ShardRange, WatchCursor};
 use concur_kv::{DeleteRange, DeleteReply, RangeAnswer, RangeQuery, Txn};
@@ -79,7 +79,7 @@ impl Keyspace {
     /// A [lazy](Options::lazy) client waits instead.
     pub async fn shard(&self, key: impl AsRef<[u8]>) -> Result<Store, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let find_shard = || self.router.with_shard(&key, |client| std::future::ready(Ok(self.shard_handle(client))));
+        let find_shard = || self.router.with_shard(&key, |client| std::future::ready(Ok(self.router.shard_handle(client))));
         retry_if_lazy(&self.router.options, None, find_shard).await
     }
 
@@ -145,12 +145,6 @@ impl Keyspace {
             Err(error) if has_others => Err(ClientError::Unknown(failure_in(format!("shard {}", share.shard), &error))),
             result => result,
         }
-    }
-
-    fn shard_handle(&self, client: Client) -> Store {
-        let mut store = Store::of(client);
-        store.keyspace = Some(self.clone());
-        store
     }
 
     async fn open_pages(&self, options: ReadOptions, range: &RangeQuery, page_keys: u32) -> Result<Pages, ClientError> {

@@ -5,10 +5,10 @@ pub(crate) mod cache;
 pub(crate) mod paging;
 pub(crate) mod undelete;
 
-use crate::Keyspace;
 use crate::client::Client;
 use crate::connection::scope::Scope;
 use crate::error::ClientError;
+use crate::keyspace::router::Router;
 use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::attempt::QueryCost;
@@ -16,6 +16,7 @@ use concur_base::{Confirmation, HistoryMismatch, Level, ReadOptions, ReadToken, 
 use concur_kv::{Answer, Command, Query, Reply};
 use concur_kv_api::Stamped;
 use concur_kv_api::backend::{SingleStore, at_level, decode_answer};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -55,8 +56,8 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Store {
     client: Client,
-    /// The keyspace that has handed out this store as one of its shards.
-    pub(crate) keyspace: Option<Keyspace>,
+    /// The routes of the keyspace that has handed out this store as one of its shards.
+    pub(crate) router: Option<Arc<Router>>,
 }
 
 impl Store {
@@ -66,7 +67,7 @@ impl Store {
     ///
     /// As for [`Client::open`].
     pub fn open(options: Options) -> Result<Self, ClientError> {
-        Ok(Self { client: Client::open(options)?, keyspace: None })
+        Ok(Self { client: Client::open(options)?, router: None })
     }
 
     /// The underlying client.
@@ -76,7 +77,7 @@ impl Store {
 
     pub(crate) fn of(client: Client) -> Self {
         client.inner.needs_built_in_kind.store(true, Relaxed);
-        Self { client, keyspace: None }
+        Self { client, router: None }
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -85,12 +86,12 @@ impl Store {
 
     /// See [`Client::bound`].
     pub(crate) fn bound(&self) -> Self {
-        Self { client: self.client.bound(), keyspace: None }
+        Self { client: self.client.bound(), router: None }
     }
 
     /// See [`Client::for_lock`].
     pub(crate) fn for_lock(&self, ttl: Duration) -> Self {
-        Self { client: self.client.for_lock(ttl), keyspace: None }
+        Self { client: self.client.for_lock(ttl), router: None }
     }
 
     /// A client that shares only the auth token with this one.
@@ -103,7 +104,7 @@ impl Store {
             inner.auth.clone(),
         )?;
         client.inner.needs_built_in_kind.store(inner.needs_built_in_kind.load(Relaxed), Relaxed);
-        Ok(Self { client, keyspace: self.keyspace.clone() })
+        Ok(Self { client, router: self.router.clone() })
     }
 
     concur_kv_api::store_calls!(pub);

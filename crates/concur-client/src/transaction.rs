@@ -21,8 +21,7 @@ pub use view::TransactionView;
 pub(crate) use write_claims::WriteClaims;
 
 use crate::client::Client;
-use crate::error::ClientError;
-use crate::keyspace::growth::may_be_replaced;
+use crate::error::{ClientError, may_be_replaced};
 use crate::store::Store;
 use crate::store::paging::read_in_pages;
 use calls::TICKET_REUSE_TIME;

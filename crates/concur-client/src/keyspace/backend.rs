@@ -19,7 +19,7 @@ impl Backend for Keyspace {
         Box::pin(async move {
             let query = &query;
             let get = |client: Client| async move {
-                let store = self.shard_handle(client);
+                let store = self.router.shard_handle(client);
                 match store.send_get(options, query.clone()).await {
                     Err(error) => Err(store.explain_compaction(query, error).await),
                     result => result,

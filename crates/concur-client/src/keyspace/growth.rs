@@ -5,18 +5,13 @@
 //! that is still closed looks like an outage, so its own client waits for it.
 
 use super::router::Router;
-use crate::error::{failure_in, is_shard_split, is_unknown_namespace};
+use crate::error::{failure_in, is_unknown_namespace, may_be_replaced};
 use crate::retry::backoff;
 use crate::{ClientError, Store};
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// Whether a request had no effect, and a growth may be the reason.
-pub(crate) fn may_be_replaced(error: &ClientError) -> bool {
-    is_shard_split(error) || is_unknown_namespace(error)
-}
 
 impl Router {
     /// Fetches the routes until they explain why a shard has refused a request. Any other error is returned as it is.

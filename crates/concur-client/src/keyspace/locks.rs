@@ -40,7 +40,7 @@ impl Keyspace {
         let deadline = options.deadline();
 
         let acquire_in = move |client: Client| async move {
-            match self.shard_handle(client).acquire_until(name, options, deadline).await {
+            match self.router.shard_handle(client).acquire_until(name, options, deadline).await {
                 // The router fetches the routes again if the shard no longer exists.
                 Err(LockError::Client(error)) => Err(error),
                 result => Ok(result),

@@ -1,7 +1,7 @@
 //! [`Pages`] drives a [`RangeMerge`]. Its requests grow beyond the caller's pages, so that a long read takes few rounds.
 
-use super::growth::may_be_replaced;
 use super::router::{Router, name_shard, refused, split, try_join_all};
+use crate::error::may_be_replaced;
 use crate::store::paging::{PAGE_BYTES_TARGET, PageSize, mean_entry_bytes};
 use crate::{ClientError, Level, ReadOptions, Stamped, Store};
 use concur_base::Epoch;

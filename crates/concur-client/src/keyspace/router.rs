@@ -5,17 +5,16 @@
 //!
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
-use super::growth::may_be_replaced;
 use crate::access::auth_state::AuthState;
 use crate::access::shared_token::SharedToken;
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
 use crate::connection::scope::Scope;
-use crate::error::failure_in;
+use crate::error::{failure_in, may_be_replaced};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
-use crate::{Client, ClientError, Options, Store};
+use crate::{Client, ClientError, Options};
 use bytes::Bytes;
 use concur_base::Remedy;
 use concur_directory::PRIMARY_ALIAS;
@@ -29,9 +28,6 @@ use std::time::Instant;
 use tokio::task::JoinSet;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
-
-/// A login may cost a member a password hash, so hundreds at once could all time out.
-const PARALLEL_LOGINS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Router {
@@ -196,18 +192,6 @@ impl Router {
         client.inner.shard_map.get_or_init(|| cache.map.clone());
         cache.clients.insert(shard.into(), client.clone());
         Ok(client)
-    }
-
-    /// The clients of these shards, logged in.
-    pub(crate) async fn stores(&self, shards: Vec<String>) -> Result<Vec<Store>, ClientError> {
-        let clients = shards.iter().map(|shard| self.client(shard)).collect::<Result<Vec<_>, _>>()?;
-        let mut anonymous = clients.clone();
-        anonymous.retain(|client| self.options.login.is_some() && client.inner.auth.generation() == 0);
-        for chunk in anonymous.chunks(PARALLEL_LOGINS_MAX) {
-            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await };
-            try_join_all(chunk.iter().cloned().map(log_in).collect()).await?;
-        }
-        Ok(clients.into_iter().map(Store::of).collect())
     }
 
     async fn locate(&self, needs_quorum: bool, deadline: Instant) -> Result<pb::LocateKeyspaceResponse, ClientError> {

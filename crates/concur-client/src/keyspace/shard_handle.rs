@@ -1,32 +1,58 @@
-//! A [`Store`] from [`Keyspace::shard`](crate::Keyspace::shard) knows its keyspace, so that its locks, caches and services can move to the
-//! shard that a growth gives their names. Its plain calls cannot: a range may have keys in several children.
+//! The [`Store`]s of a keyspace's shards.
 //!
-//! In any other store, these methods run a request once.
+//! A store from [`Keyspace::shard`](crate::Keyspace::shard) knows the routes, so that its locks, caches and services can move to the
+//! shard that a growth gives their names. Its plain calls cannot: a range may have keys in several children. In any other store, these
+//! methods run a request once.
 
-use super::router::no_route;
-use crate::{ClientError, Store};
+use super::router::{Router, no_route, try_join_all};
+use crate::{Client, ClientError, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::ShardRange;
 use concur_kv::{HistoryBound, HistoryError, HistoryQuery, KvError, RangeQuery};
 use concur_kv_api::backend::SingleStore;
+use std::sync::Arc;
+
+/// A login may cost a member a password hash, so hundreds at once could all time out.
+const PARALLEL_LOGINS_MAX: usize = 8;
+
+impl Router {
+    /// The clients of these shards, logged in.
+    pub(crate) async fn stores(&self, shards: Vec<String>) -> Result<Vec<Store>, ClientError> {
+        let clients = shards.iter().map(|shard| self.client(shard)).collect::<Result<Vec<_>, _>>()?;
+        let mut anonymous = clients.clone();
+        anonymous.retain(|client| self.options.login.is_some() && client.inner.auth.generation() == 0);
+        for chunk in anonymous.chunks(PARALLEL_LOGINS_MAX) {
+            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await };
+            try_join_all(chunk.iter().cloned().map(log_in).collect()).await?;
+        }
+        Ok(clients.into_iter().map(Store::of).collect())
+    }
+
+    /// The store of a shard, which can follow a growth.
+    pub(super) fn shard_handle(self: &Arc<Self>, client: Client) -> Store {
+        let mut store = Store::of(client);
+        store.router = Some(self.clone());
+        store
+    }
+}
 
 impl Store {
     /// This store, or the key's present shard if the cached routes have replaced it.
     pub(crate) fn present_shard(&self, key: &[u8]) -> Result<Self, ClientError> {
-        let Some(keyspace) = &self.keyspace else { return Ok(self.clone()) };
-        let map = keyspace.router.cached_map();
+        let Some(router) = &self.router else { return Ok(self.clone()) };
+        let map = router.cached_map();
         if !map.has_replaced(self.client().namespace()) {
             return Ok(self.clone());
         }
 
         let shard = map.shard_of(key).ok_or_else(no_route)?;
-        Ok(keyspace.shard_handle(keyspace.router.client(shard)?))
+        Ok(router.shard_handle(router.client(shard)?))
     }
 
     /// Waits until the cached routes have replaced this shard, if that explains its error. Any other error is returned as it is.
     pub(crate) async fn await_replacement(&self, error: ClientError) -> Result<(), ClientError> {
-        let Some(keyspace) = &self.keyspace else { return Err(error) };
-        Box::pin(keyspace.router.await_routes(error, |map| map.has_replaced(self.client().namespace()))).await.map(drop)
+        let Some(router) = &self.router else { return Err(error) };
+        Box::pin(router.await_routes(error, |map| map.has_replaced(self.client().namespace()))).await.map(drop)
     }
 
     /// Runs a request in a key's [present shard](Self::present_shard), and again after each growth that refuses it.
@@ -46,7 +72,7 @@ impl Store {
 
     /// Replaces the error of a read at a compacted revision, if the revision is from before a growth created this shard.
     pub(crate) async fn explain_compaction(&self, query: &RangeQuery, error: ClientError) -> ClientError {
-        if self.keyspace.is_none() || error != ClientError::Store(KvError::Compacted) {
+        if self.router.is_none() || error != ClientError::Store(KvError::Compacted) {
             return error;
         }
 
@@ -64,10 +90,10 @@ impl Store {
         F: Future<Output = Result<(), ClientError>>,
     {
         let Err(error) = request(self.clone()).await else { return Ok(()) };
-        let Some(keyspace) = &self.keyspace else { return Err(error) };
+        let Some(router) = &self.router else { return Err(error) };
 
         let unbounded = Bytes::from_static(&[0]);
         let all_keys = ShardRange { shard: self.client().namespace().into(), key: unbounded.clone(), range_end: unbounded };
-        Box::pin(keyspace.router.repeat_in_children(all_keys, error, |child, _| request(child))).await.map(drop)
+        Box::pin(router.repeat_in_children(all_keys, error, |child, _| request(child))).await.map(drop)
     }
 }

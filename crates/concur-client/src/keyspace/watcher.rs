@@ -1,9 +1,8 @@
 //! A keyspace's watch consists of one watch per shard, and gains those of the routes that are added later.
 
-use super::growth::may_be_replaced;
 use super::router::{Router, no_route, refused, try_join_all};
 use super::shard_watch::ShardWatch;
-use crate::error::failure_in;
+use crate::error::{failure_in, may_be_replaced};
 use crate::watch::read_ahead::{BatchSender, ReadAhead};
 use crate::{ClientError, Watch};
 use concur_kv::Revision;

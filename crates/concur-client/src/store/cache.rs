@@ -11,8 +11,7 @@
 //!
 //! The cache never evicts: a missing key does not exist. If the prefix outgrows the size limit, the cache fails permanently.
 
-use crate::error::{history_ended, is_history_ended};
-use crate::keyspace::growth::may_be_replaced;
+use crate::error::{history_ended, is_history_ended, may_be_replaced};
 use crate::lease::now;
 use crate::retry::backoff;
 use crate::retry::outage::retry_if_lazy;

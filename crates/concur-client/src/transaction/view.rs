@@ -1,8 +1,7 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
 use super::ticket::Ticket;
-use crate::error::lock_lost;
-use crate::keyspace::growth::may_be_replaced;
+use crate::error::{lock_lost, may_be_replaced};
 use crate::keyspace::router::{Router, refused, split};
 use crate::transaction::function_run::FunctionRun;
 use crate::{Client, ClientError, Lock, Store};
