@@ -18,7 +18,8 @@ fn is_stalled(status: &Output) -> bool {
 }
 
 #[test]
-fn stuck_growth_is_a_finding_and_continues_without_its_apply() {
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_stuck_growth_is_a_finding_and_continues_without_its_apply() {
     let mut cluster = cluster("growth-apply", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS).start_all();
     let exported = cluster.cli().retry("config export");
     write_file(&cluster, &exported, 1);
@@ -49,9 +50,9 @@ fn stuck_growth_is_a_finding_and_continues_without_its_apply() {
     cluster.start(holder_index);
     cluster.cli().retry("apply desired.toml --yes");
     assert_eq!(cluster.cli().json("keyspace list")[0]["routes"][0]["growth"]["stage"], "open");
-    assert_eq!(cluster.cli().run("get ada --value-only --keyspace k"), "100\n");
+    assert_eq!(cluster.cli().run("get ada --value-only --keyspace k"), "100");
     assert!(cluster.cli().retry("status").contains("4 ready (grown from 1 to 4 shards)"));
 
     write_file(&cluster, &exported, 1);
-    cluster.cli().command("apply desired.toml --yes").assert_fails_with(64, &["cannot be cancelled any more"]);
+    cluster.cli().command("apply desired.toml --yes").assert_fails_with(3, &["cannot be cancelled any more"]);
 }

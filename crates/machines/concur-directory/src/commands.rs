@@ -4,8 +4,8 @@
 //! only the conditions under which it was prepared.
 
 use crate::{
-    AuditEvent, Author, Boot, Directory, DirectoryError, GrowthStep, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings,
-    NamespaceSpec, Node, NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
+    AuditEvent, Author, Boot, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
+    NodeState, OperatorChange, PARENT_RETENTION, ParentReport, Placement, Region, RegionRule, Route, SuccessionStep,
 };
 use bytes::Bytes;
 use concur_base::helpers::CollectMap;
@@ -137,6 +137,29 @@ pub enum KeyspaceStep {
     Adopt { id: GroupId, route: Route },
     /// Changes the growth toward the route with this id. From feature level 9.
     Growth { route_id: u32, step: GrowthStep },
+}
+
+/// A change of a growth.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described with their variants")]
+pub enum GrowthStep {
+    /// Hides a new route behind the listed one with the id `parent_id`, and creates its shards. They get their users from their parents.
+    Grow { parent_id: u32, children: Vec<(GroupReport, NamespaceSpec)> },
+    /// The leader of the parent with this index has made this progress.
+    Report { index: u32, report: ParentReport },
+    /// The leader of this child has found it open.
+    ReportOpening { child: GroupId },
+    /// Lists the children instead of the parents, if all have caught up.
+    Switch,
+    /// Orders the parents to stop copying, unless the children are listed.
+    Cancel,
+    /// Removes the children of a cancelled growth, if every parent has stopped.
+    RemoveChildren,
+    /// Orders the parents to leave their transaction scope, if every child is open.
+    Retire,
+    /// Removes the parents, if they have left it.
+    RemoveParents,
 }
 
 /// A shard's id, specification and target.
@@ -307,9 +330,11 @@ impl Directory {
                 self.note_erasure_in_child(id);
             }
             Command::ReportErasures { id, report } => {
-                let has_new_erasure = !report.queued.is_empty();
+                // The ordinary removal of a growth's parents meets a later deadline.
+                let soon_ms = author.time_ms.saturating_add(2 * PARENT_RETENTION.as_millis() as u64);
+                let is_due_soon = report.queued.iter().any(|erasure| erasure.deadline_ms < soon_ms);
                 self.record_erasures(id, report, author)?;
-                if has_new_erasure {
+                if is_due_soon {
                     self.note_erasure_in_child(id);
                 }
             }
@@ -743,4 +768,14 @@ wire_enum!(KeyspaceStep {
     6 => Adopt { id, route },
     7 => Replan(updates),
     8 => Growth { route_id, step },
+});
+wire_enum!(GrowthStep {
+    0 => Grow { parent_id, children },
+    1 => Report { index, report },
+    2 => Switch,
+    3 => Cancel,
+    4 => RemoveChildren,
+    5 => Retire,
+    6 => RemoveParents,
+    7 => ReportOpening { child },
 });

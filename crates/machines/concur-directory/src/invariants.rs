@@ -203,6 +203,10 @@ impl Directory {
                 require(is_split, "the children have their parents' prefix, and a multiple of their number", (name, prefix))?;
                 let may_drain = growth.stage == GrowthStage::Switched;
                 require(may_drain || !growth.parents.is_removing, "parents are removed only after the switch", (name, prefix))?;
+                for id in &growth.open_children {
+                    let is_child = self.live_group(*id).is_some_and(|child| self.is_growth_child(&child.name));
+                    require(is_child, "a group that has reported its opening is a live child", id)?;
+                }
                 for (index, report) in &growth.reports {
                     let is_current = *index < growth.parents.shard_count && self.is_report_current(growth, *index, report);
                     require(is_current, "a parent's report describes the present groups", (name, prefix, index))?;

@@ -9,9 +9,10 @@
 //!
 //! A route gets more shards by a [growth]. `keyspace` in `concur-kv` maps the keys to the shards, and moves them during a growth.
 
-pub(crate) mod growth;
+mod growth;
 pub(crate) mod growth_progress;
 pub(crate) mod growth_requests;
+pub(crate) mod growth_state;
 pub(crate) mod growth_view;
 mod leaders;
 mod requests;

@@ -80,16 +80,16 @@ pub use audit::{
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
 pub use audit::{BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, SavedState};
-pub use commands::{Command, GroupReport, KeyspaceStep};
+pub use commands::{Command, GroupReport, GrowthStep, KeyspaceStep};
 pub use concur_peers::{GEOGRAPHY_LEVEL, TRANSACTION_LEVEL};
 pub use erasure::purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
 pub use erasure::undone::{RECEIPT_LEVEL, UndoneErasure, UndoneErasures, UnknownErasures, format_utc};
 pub use error::DirectoryError;
 pub use health::outage::Outage;
 pub use health::{alarms, finding};
-pub use keyspace::growth::{Growth, GrowthStage, GrowthStep, PARENT_RETENTION};
-pub use keyspace::growth_progress::{ChildShard, ParentOrder, ParentPhase, ParentProgress, ParentReport};
+pub use keyspace::growth_progress::{ChildShard, ParentOrder};
 pub use keyspace::growth_requests::GROWTH_LEVEL;
+pub use keyspace::growth_state::{Growth, GrowthStage, PARENT_RETENTION, ParentPhase, ParentProgress, ParentReport};
 pub use keyspace::growth_view::GrowthView;
 pub use keyspace::route::{
     KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, NewRoute, PREFIX_BYTES_MAX, ROUTES_MAX, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard,

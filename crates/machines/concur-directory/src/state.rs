@@ -57,7 +57,7 @@ pub struct Directory {
     /// Each keyspace's routes, in key order. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) keyspaces: BTreeMap<String, Vec<Route>>,
     /// The present and past growths of each keyspace, by prefix. The directory's encoding omits them, because earlier releases decode it.
-    pub(crate) growth_records: BTreeMap<String, BTreeMap<Bytes, crate::keyspace::growth::GrowthRecord>>,
+    pub(crate) growth_records: BTreeMap<String, BTreeMap<Bytes, crate::keyspace::growth_state::GrowthRecord>>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
     /// The grace period: 0 if the cluster has none, and `None` if it was never set. The directory's encoding omits it.

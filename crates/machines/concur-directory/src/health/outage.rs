@@ -29,6 +29,14 @@ impl Outage {
         );
         Self { is_data_lost: true, message }
     }
+
+    fn of_superseded_parent(name: &str) -> Self {
+        let message = format!(
+            "the old shard {name} has no quorum, so its route's growth cannot end, although the new shards have its keys. Start its \
+             members or, if they are lost, run `concur namespace remove {name} --force`"
+        );
+        Self { is_data_lost: false, message }
+    }
 }
 
 impl Directory {
@@ -53,7 +61,9 @@ impl Directory {
                 is_data_lost: false,
                 message: format!("namespace {} is being {}", namespace.name, succession.participle()),
             });
-            Some((id, succession.or_else(|| self.data_loss(namespace)).or_else(quorum_loss)?))
+            let outage = succession.or_else(|| self.data_loss(namespace)).or_else(quorum_loss)?;
+            let is_spare = self.is_superseded_parent(&namespace.name) && self.succession(&namespace.name).is_none();
+            Some((id, if is_spare { Outage::of_superseded_parent(&namespace.name) } else { outage }))
         };
         self.live_namespaces().filter(|(_, namespace)| self.can_report_faults(namespace)).filter_map(outage).collect()
     }

@@ -10,109 +10,19 @@
 //! and led like any others. The parents' leaders move the keys, and report their [progress](super::growth_progress). The directory's
 //! leader takes the steps that follow from those reports, so a growth needs no operator once it has begun.
 
+use super::growth_state::GrowthRecord;
 use crate::DirectoryError::{self, Conflict};
-use crate::keyspace::growth_progress::ParentReport;
-use crate::{AuditEvent, Author, Availability, Command, Directory, GroupReport, KeyspaceStep, NamespaceSpec, ParentPhase, Route};
+use crate::{
+    AuditEvent, Author, Availability, Command, Directory, GroupReport, Growth, GrowthStage, GrowthStep, KeyspaceStep, NamespaceSpec,
+    ParentPhase, Route,
+};
 use bytes::Bytes;
-use concur_base::{GroupId, wire_enum, wire_struct};
+use concur_base::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-/// How long the parents stay once all children have opened. Meanwhile they serve lagging watches and the later pages of a listing.
-pub const PARENT_RETENTION: Duration = Duration::from_mins(10);
-
-/// The growth of a route, from its order until one of its two routes is removed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Growth {
-    /// The name of the keyspace.
-    pub keyspace: String,
-    /// The old route.
-    pub parents: Route,
-    /// The new route. Its id identifies the growth.
-    pub children: Route,
-    /// Which of the two has the prefix.
-    pub stage: GrowthStage,
-    /// The last report of each parent, by its index.
-    pub(crate) reports: BTreeMap<u32, ParentReport>,
-    /// Whether a child has erased keys. Its parent still has them, so the parents do not stay for [`PARENT_RETENTION`].
-    pub(crate) has_erasure: bool,
-}
-
-/// The stage of a growth.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GrowthStage {
-    /// The parents are listed, and copy their keys to the children.
-    Copying,
-    /// The parents are listed, and must stop copying. The children are then removed.
-    Cancelling,
-    /// The children are listed. Each parent must seal itself, and open its children. This stage is final.
-    Switched,
-}
-
-/// A change of a growth.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-#[allow(missing_docs, reason = "the fields are described with their variants")]
-pub enum GrowthStep {
-    /// Hides a new route behind the listed one with the id `parent_id`, and creates its shards. They get their users from their parents.
-    Grow { parent_id: u32, children: Vec<(GroupReport, NamespaceSpec)> },
-    /// The leader of the parent with this index has made this progress.
-    Report { index: u32, report: ParentReport },
-    /// Lists the children instead of the parents, if all have caught up.
-    Switch,
-    /// Orders the parents to stop copying, unless the children are listed.
-    Cancel,
-    /// Removes the children of a cancelled growth, if every parent has stopped.
-    RemoveChildren,
-    /// Orders the parents to leave their transaction scope, if every child is open.
-    Retire,
-    /// Removes the parents, if they have left it.
-    RemoveParents,
-}
-
-/// What the directory keeps about the growths of one prefix, for as long as a route has that.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct GrowthRecord {
-    /// The routes from which the listed one has grown, the oldest first. Each has at most half as many shards as the next.
-    pub(crate) earlier_routes: Vec<Route>,
-    pub(crate) growth: Option<Growth>,
-    /// Why the latest growth was cancelled, if it was.
-    pub(crate) cancellation: Option<String>,
-}
 
 impl Growth {
-    pub(crate) fn new(keyspace: &str, parents: Route, children: Route) -> Self {
-        Self { keyspace: keyspace.into(), parents, children, stage: GrowthStage::Copying, reports: BTreeMap::new(), has_erasure: false }
-    }
-
-    /// The route that clients do not find.
-    pub fn hidden_route(&self) -> &Route {
-        if self.stage == GrowthStage::Switched { &self.parents } else { &self.children }
-    }
-
-    /// The namespaces of the parents, and then those of the children.
-    pub fn shard_names(&self) -> impl Iterator<Item = String> {
-        self.parents.shard_names(&self.keyspace).chain(self.children.shard_names(&self.keyspace))
-    }
-
-    /// The index and the namespace of each child of the parent with this index.
-    pub fn children_of(&self, parent_index: u32) -> impl Iterator<Item = (u32, String)> {
-        let indexes = (parent_index..self.children.shard_count).step_by(self.parents.shard_count as usize);
-        indexes.map(|index| (index, self.children.shard_name(&self.keyspace, index)))
-    }
-
-    /// Whether the children are listed, and their parents have reported that all are open.
-    pub fn has_opened(&self) -> bool {
-        self.stage == GrowthStage::Switched && self.is_every_parent_in(ParentPhase::Opened)
-    }
-
     pub(crate) fn command(&self, step: GrowthStep) -> Command {
         Command::Keyspace(self.keyspace.clone(), KeyspaceStep::Growth { route_id: self.children.id, step })
-    }
-
-    fn is_every_parent_in(&self, phase: ParentPhase) -> bool {
-        (0..self.parents.shard_count).all(|index| self.progress_of(index).phase == phase)
     }
 }
 
@@ -138,6 +48,11 @@ impl Directory {
         self.growth_of(namespace).is_some_and(|growth| growth.stage != GrowthStage::Cancelling) && !self.is_growth_child(namespace)
     }
 
+    /// Whether the namespace with this name is a parent in a growth whose children are all open, so that no key depends on it.
+    pub(crate) fn is_superseded_parent(&self, namespace: &str) -> bool {
+        self.is_outgoing_parent(namespace) && self.growth_of(namespace).is_some_and(Growth::has_opened)
+    }
+
     /// The growth of the route with this prefix.
     pub fn growth_at(&self, keyspace: &str, prefix: &[u8]) -> Option<&Growth> {
         self.growth_record(keyspace, prefix)?.growth.as_ref()
@@ -156,7 +71,7 @@ impl Directory {
         self.growth_records.get(keyspace).into_iter().flat_map(BTreeMap::values).filter_map(|record| record.growth.as_ref())
     }
 
-    /// The steps that the directory's leader must take. `overdue_ids` are the growths that have been open for [`PARENT_RETENTION`].
+    /// The steps that the directory's leader must take. `overdue_ids` are the growths that have been open for [`PARENT_RETENTION`](crate::PARENT_RETENTION).
     pub fn growth_commands(&self, overdue_ids: &BTreeSet<u32>, availability: &Availability) -> Vec<Command> {
         if self.is_paused() {
             return Vec::new();
@@ -211,6 +126,7 @@ impl Directory {
                 self.record_parentage(&growth, author);
             }
             (GrowthStep::Report { index, report }, Some(growth)) => self.record_growth_report(growth, index, report)?,
+            (GrowthStep::ReportOpening { child }, Some(growth)) => self.record_opening(growth, child)?,
             (GrowthStep::Cancel, Some(growth)) if growth.stage != GrowthStage::Switched => {
                 self.cancel_growth(growth, "an operator has asked for the old number of shards".into())
             }
@@ -314,7 +230,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Records that a group has erased keys, which matters if it is a child.
+    /// Records that a group must erase keys at once or soon, which matters if it is a child.
     pub(crate) fn note_erasure_in_child(&mut self, id: GroupId) {
         let child = self.namespaces.get(&id).filter(|namespace| self.is_growth_child(&namespace.name));
         if let Some(growth) = child.and_then(|child| self.growth_of(&child.name)).cloned() {
@@ -340,16 +256,3 @@ impl Directory {
         });
     }
 }
-
-wire_struct!(Growth { keyspace, parents, children, stage, reports, has_erasure });
-wire_struct!(GrowthRecord { earlier_routes, growth, cancellation });
-wire_enum!(GrowthStage { 0 => Copying, 1 => Cancelling, 2 => Switched });
-wire_enum!(GrowthStep {
-    0 => Grow { parent_id, children },
-    1 => Report { index, report },
-    2 => Switch,
-    3 => Cancel,
-    4 => RemoveChildren,
-    5 => Retire,
-    6 => RemoveParents,
-});

@@ -4,51 +4,14 @@
 //! closed again.
 
 use crate::DirectoryError::{self, Conflict};
-use crate::{Command, Directory, Growth, GrowthStage, GrowthStep, KeyspaceStep, Lifecycle, Route};
-use concur_base::{GroupId, wire_enum, wire_struct};
+use crate::{
+    Command, Directory, Growth, GrowthStage, GrowthStep, KeyspaceStep, Lifecycle, ParentPhase, ParentProgress, ParentReport, Route,
+};
+use concur_base::GroupId;
 
 /// Smaller changes of a percentage are not reported, because every command rewrites the directory's state.
 const PERCENT_STEP: u32 = 5;
 const OBSTACLE_CHARS_MAX: usize = 400;
-
-/// How far a parent has come.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ParentProgress {
-    /// Its phase.
-    pub phase: ParentPhase,
-    /// The share of its keys that its children have, from 0 to 100.
-    pub copied_percent: u32,
-    /// Why it has made no progress for several seconds, or why it has refused to begin.
-    pub obstacle: Option<String>,
-}
-
-/// The phase of a parent.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum ParentPhase {
-    /// It has not begun, or has not reported yet.
-    #[default]
-    Waiting,
-    /// Its store refuses to begin, which cancels the growth.
-    Refused,
-    /// It has begun, and copies its keys.
-    Copying,
-    /// Its children are closed and have nearly all its changes, and none of its transactions is overdue.
-    CaughtUp,
-    /// It is sealed, and one of its children is still closed.
-    Sealed,
-    /// All its children are open.
-    Opened,
-    /// It has stopped copying for a cancelled growth, and will not begin again.
-    Dropped,
-}
-
-/// A parent's progress, with the groups in which its leader has seen that.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParentReport {
-    parent: GroupId,
-    children: Vec<GroupId>,
-    progress: ParentProgress,
-}
 
 /// What a growth asks of one parent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,13 +47,6 @@ pub struct ChildShard {
     pub has_started: bool,
 }
 
-impl ParentReport {
-    /// A report for a model of the directory, which knows only the progress.
-    pub(crate) fn without_groups(progress: ParentProgress) -> Self {
-        Self { parent: GroupId(0), children: Vec::new(), progress }
-    }
-}
-
 impl ParentOrder {
     /// The command that reports this progress; `None` if the directory has nearly the same. It needs feature level 9.
     pub fn report(&self, progress: ParentProgress) -> Option<Command> {
@@ -109,13 +65,6 @@ impl ParentOrder {
     }
 }
 
-impl Growth {
-    /// The progress of the parent with this index.
-    pub fn progress_of(&self, parent_index: u32) -> ParentProgress {
-        self.reports.get(&parent_index).map(|report| report.progress.clone()).unwrap_or_default()
-    }
-}
-
 impl Directory {
     /// What a growth asks of this group; `None` unless it is a live parent.
     pub fn parent_order(&self, id: GroupId) -> Option<ParentOrder> {
@@ -131,6 +80,35 @@ impl Directory {
             children: self.child_shards(growth, index),
             reported: growth.progress_of(index),
         })
+    }
+
+    /// The command with which the leader of an open store tells a growth so; `None` unless it is a child that may still be closed.
+    pub fn opening_report(&self, id: GroupId) -> Option<Command> {
+        let (growth, parent_index) = self.growth_of_child(id)?;
+        let is_known = growth.open_children.contains(&id) || growth.progress_of(parent_index).phase == ParentPhase::Opened;
+        (!is_known).then(|| growth.command(GrowthStep::ReportOpening { child: id }))
+    }
+
+    /// The growth of a live child that is not being replaced, and the index of its parent.
+    fn growth_of_child(&self, id: GroupId) -> Option<(&Growth, u32)> {
+        let name = &self.namespaces.get(&id).filter(|namespace| namespace.is_live())?.name;
+        let growth = self.growth_of(name).filter(|_| self.is_growth_child(name) && self.succession(name).is_none())?;
+        Some((growth, self.route_of(name)?.1 % growth.parents.shard_count))
+    }
+
+    /// Once all children of a parent have reported, that counts as the parent's own report.
+    pub(crate) fn record_opening(&mut self, mut growth: Growth, child: GroupId) -> Result<(), DirectoryError> {
+        let (_, index) = self.growth_of_child(child).filter(|(own, _)| own.children.id == growth.children.id).ok_or(Conflict)?;
+        growth.open_children.insert(child);
+
+        let children = Vec::from_iter(self.child_shards(&growth, index).into_iter().map(|child| child.id));
+        if children.len() == growth.children_of(index).count() && children.iter().all(|id| growth.open_children.contains(id)) {
+            let progress = ParentProgress { phase: ParentPhase::Opened, copied_percent: 100, obstacle: None };
+            growth.reports.insert(index, ParentReport { children, ..ParentReport::without_groups(progress) });
+        }
+        self.put_growth(growth.clone());
+        self.switch_growth(growth);
+        Ok(())
     }
 
     fn child_shards(&self, growth: &Growth, parent_index: u32) -> Vec<ChildShard> {
@@ -176,6 +154,7 @@ impl Directory {
         for mut growth in Vec::from_iter(self.growths().cloned()) {
             let mut reports = std::mem::take(&mut growth.reports);
             reports.retain(|index, report| self.is_report_current(&growth, *index, report));
+            growth.open_children.retain(|id| self.growth_of_child(*id).is_some());
             self.put_growth(Growth { reports, ..growth });
         }
     }
@@ -197,7 +176,3 @@ impl Directory {
         }
     }
 }
-
-wire_struct!(ParentProgress { phase, copied_percent, obstacle });
-wire_struct!(ParentReport { parent, children, progress });
-wire_enum!(ParentPhase { 0 => Waiting, 1 => Refused, 2 => Copying, 3 => CaughtUp, 4 => Sealed, 5 => Opened, 6 => Dropped });

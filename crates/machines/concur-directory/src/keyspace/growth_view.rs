@@ -107,6 +107,11 @@ impl ClusterView {
         parents.any(|(parent, progress)| parent == namespace && matches!(progress.phase, ParentPhase::Sealed | ParentPhase::Opened))
     }
 
+    /// Whether this namespace is an old shard of a growth whose new shards are all open. No key then depends on it.
+    pub fn is_superseded_parent(&self, namespace: &str) -> bool {
+        self.growths_around(namespace).any(|growth| growth.has_opened() && growth.parents.iter().any(|parent| parent == namespace))
+    }
+
     /// The growths in the keyspace of a shard.
     fn growths_around(&self, shard: &str) -> impl Iterator<Item = &GrowthView> {
         let keyspace = crate::keyspace_of_shard(shard).and_then(|name| self.keyspace(name));

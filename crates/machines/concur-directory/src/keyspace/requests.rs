@@ -9,7 +9,7 @@ use crate::placement::survival::check_survival;
 use crate::request::admin::check_name;
 use crate::request::history::HistoryTarget;
 use crate::{
-    AdminRequest, Command, Directory, Environment, GroupReport, Growth, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
+    AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
 };
 use bytes::Bytes;
@@ -78,11 +78,6 @@ impl Directory {
         };
         self.keyspace_of(name)
             .map_or(Ok(()), |keyspace| Err(Invalid(format!("`{name}` is a shard of the keyspace `{keyspace}`: {advice}").into())))
-    }
-
-    /// Whether a namespace is a parent in a growth whose children are all open.
-    fn is_superseded_parent(&self, name: &str) -> bool {
-        self.is_outgoing_parent(name) && self.growth_of(name).is_some_and(Growth::has_opened)
     }
 
     /// Checks that a missing shard is restored to the regions of the rest of its route.

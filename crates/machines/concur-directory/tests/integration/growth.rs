@@ -3,9 +3,9 @@
 use crate::model::{ExecuteChecked, Model};
 use concur_base::{GroupId, StateMachine, Time};
 use concur_directory::{
-    Agent, Command, Directory, DirectoryError, DirectoryRequest, Goal, Growth, GrowthStage, GrowthStep, HostingState, Job, KeyspaceChange,
-    KeyspaceStep, KeyspaceView, NamespaceUpdate, NewRoute, Operation, PARENT_RETENTION, ParentPhase, ParentProgress, Progress, RegionRule,
-    RequestInternals,
+    Agent, Command, Directory, DirectoryError, DirectoryRequest, ErasureRecord, ErasureReport, Goal, Growth, GrowthStage, GrowthStep,
+    HostingState, Job, KeyspaceChange, KeyspaceStep, KeyspaceView, NamespaceUpdate, NewRoute, Operation, PARENT_RETENTION, ParentPhase,
+    ParentProgress, Progress, RegionRule, RequestInternals,
 };
 use concur_peers::Change;
 use concur_proto::concur::admin::v1 as pb;
@@ -346,6 +346,28 @@ fn report_lapses_when_a_child_is_recovered_but_not_by_a_late_one() {
 }
 
 #[test]
+fn children_report_their_own_opening_if_their_parent_cannot() {
+    let mut model = switched();
+    report(&mut model, 1, ParentPhase::Opened, None).unwrap();
+    let ids = Vec::from_iter(children(&model).iter().map(|child| id_of(&model, child)));
+    assert_eq!(model.directory.opening_report(ids[1]), None);
+    assert_eq!(model.directory.opening_report(id_of(&model, &parents(&model)[0])), None);
+
+    for id in [ids[0], ids[2]] {
+        assert!(!growth(&model).has_opened());
+        let command = model.directory.opening_report(id).unwrap();
+        model.directory.execute_checked(command).unwrap();
+        assert_eq!(model.directory.opening_report(id), None);
+    }
+    assert!(growth(&model).has_opened());
+
+    model.availability.unreachable = ["n1", "n2"].map(String::from).into();
+    let parent = parents(&model).remove(0);
+    let outage = model.view().namespace(&parent).unwrap().outage.clone().unwrap();
+    assert!(outage.message.ends_with(&format!("`concur namespace remove {parent} --force`")), "{}", outage.message);
+}
+
+#[test]
 fn parents_stay_for_ten_minutes_of_the_leaders_own_time() {
     let mut model = switched();
     let mut agent = Agent::new(GroupId(0), Duration::from_secs(600));
@@ -379,6 +401,20 @@ fn erasure_in_a_child_ends_the_retention_once_all_children_are_open() {
 
     report(&mut model, 1, ParentPhase::Opened, None).unwrap();
     assert_eq!(advance(&mut model, false), [GrowthStep::Retire]);
+}
+
+#[test]
+fn erasure_with_a_deadline_ends_the_retention_only_if_that_is_near() {
+    let mut model = switched();
+    report_all(&mut model, ParentPhase::Opened);
+    let id = id_of(&model, &children(&model)[0]);
+
+    for (number, deadline_ms, expected_steps) in [(1, 86_400_000, Vec::new()), (2, 60_000, vec![GrowthStep::Retire])] {
+        let queued = vec![ErasureRecord { number, erasure: number, deadline_ms, ..ErasureRecord::default() }];
+        let report = ErasureReport { queued, ..ErasureReport::default() };
+        model.directory.execute_checked(Command::ReportErasures { id, report }).unwrap();
+        assert_eq!(advance(&mut model, false), expected_steps);
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn stalled_growth(view: &ClusterView, keyspace: &str, route: &RouteView) -> Opti
     // Clients look for the keys in the children from the switch on, whether or not their parent is sealed yet.
     if growth.stage == GrowthStage::Switched {
         let closed = (0..growth.children.len()).filter(|index| !growth.is_child_open(*index)).map(|index| growth.children[index].as_str());
-        let message = format!("{subject} cannot finish its growth, so clients cannot use {}: {obstacle}", join_namespaces(closed));
+        let message = format!("{subject} cannot finish its growth, so {} may refuse clients: {obstacle}", join_namespaces(closed));
         return Some(Finding::new(Cause::ShardsClosed, message).with_advice("remove that cause; the growth then continues by itself"));
     }
 

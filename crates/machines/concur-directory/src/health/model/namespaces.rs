@@ -208,6 +208,9 @@ impl Assessment<'_> {
 
     fn check_quorum(&mut self) {
         let outage = self.listed.and_then(|listed| listed.outage.as_ref());
+        if let Some(outage) = outage.filter(|_| self.directory.is_some_and(|view| view.is_superseded_parent(&self.namespace.name))) {
+            return self.add(Finding::new(Cause::GrowthStalled, &outage.message));
+        }
         if let Some(outage) = outage.filter(|outage| outage.is_data_lost) {
             self.namespace.set_health(NamespaceHealth::Lost);
             let remedy = Remedy::command(&["recover"]).described_as("`concur recover` prints the steps");
