@@ -61,6 +61,13 @@ fn listing_keeps_its_bytes_and_ttls_in_a_keyspace_and_back() {
         cli.command("put --from partial.json --overwrite").assert_fails_with(3, &["nothing was changed", flag]);
     }
 
+    // The listed lease has ended, as if the key had been written again during the listing.
+    let revision = cli.json("put p/marker v")["revision"].clone();
+    cli.run("put p/session ada --ttl 1h");
+    assert_eq!(contents(&cli.json(&format!("get p/session --revision {revision}")))[0][4], true);
+    cli.run("del p/session");
+    assert_eq!(cli.json(&format!("get p/session --revision {revision}"))["kvs"][0]["ttl"], 0);
+
     save(&cluster, "taken.json", &json!({ "kvs": [{ "key": "p/leased", "value": "eve" }] }));
     cli.command("put --from taken.json --overwrite").assert_fails_with(3, &["`p/leased`", "belongs to a lease"]);
 }
@@ -86,6 +93,9 @@ fn refusal_of_the_last_key_writes_none_of_the_others() {
 
     assert_eq!(cli.json(&format!("{load} --overwrite"))["written"], 9);
     assert_eq!(cli.run("get p/last --value-only --keyspace players"), "loaded");
+
+    save(&cluster, "keys.json", &json!({ "kvs": [{ "key": "p/huge", "value": large_value.repeat(3) }] }));
+    cli.command(load).assert_fails_with(3, &["the key `p/huge`"]);
 }
 
 #[test]
@@ -133,5 +143,6 @@ fn etcds_snapshot_keeps_its_revisions_under_a_new_name_and_the_placement_of_an_e
     bytes[9000] ^= 1;
     fs::write(cluster.dir().join("damaged.db"), bytes).unwrap();
     cli.command("restore other --from damaged.db").assert_fails_with(3, &["etcdctl snapshot save"]);
+    cli.command("restore pay.00000001.000 --from etcd.db").assert_fails_with(3, &["names a shard"]);
     cli.command("restore --all --from etcd.db --yes").assert_fails_with(64, &["one namespace"]);
 }

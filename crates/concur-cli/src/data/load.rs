@@ -40,7 +40,8 @@ impl StoreArgs<'_> {
             let loaded = match result {
                 Ok(loaded) => loaded,
                 Err(error) => {
-                    let advice = if error.uncertain_count > 0 { ". Repeat the command to load the rest" } else { "" };
+                    let advice =
+                        if error.uncertain_count > 0 && error.cause.is_transient() { ". Repeat the command to load the rest" } else { "" };
                     let progress = error.progress();
                     let to_failure = |failure: Failure| {
                         let message = format!("{progress}: {}{advice}", failure.message());

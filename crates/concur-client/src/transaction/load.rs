@@ -6,6 +6,7 @@
 
 use super::function_run::FunctionRun;
 use super::view::{RunRecord, Source, TransactionView};
+use crate::error::failure_in;
 use crate::keyspace::router::refused;
 use crate::{ClientError, Keyspace, Store};
 use bytes::Bytes;
@@ -103,6 +104,7 @@ impl LoadError {
     pub fn progress(&self) -> String {
         match (self.loaded.written + self.loaded.unchanged, self.uncertain_count) {
             (0, 0) => "nothing was changed".into(),
+            (0, uncertain) => format!("some of the first {uncertain} keys may be loaded, but no others"),
             (count, 0) => format!("only the first {count} keys are loaded"),
             (count, uncertain) => format!("the first {count} keys are loaded, and perhaps some of the next {uncertain}, but no others"),
         }
@@ -194,11 +196,24 @@ impl Loader<'_> {
     }
 
     async fn run_chunk(&self, chunk: &[LoadEntry], pass: Pass) -> Result<u64, ClientError> {
-        let (source, deadline) = match (self.target, pass) {
-            (Target::Store(store), Pass::Write) => return store.run(|txn| self.write_chunk(txn, chunk)).await,
-            (Target::Keyspace(keyspace), Pass::Write) => return keyspace.run(|txn| self.write_chunk(txn, chunk)).await,
-            (Target::Store(store), Pass::Check) => (Source::Store(store.client().clone()), store.client().deadline()),
-            (Target::Keyspace(keyspace), Pass::Check) => (Source::Keyspace(keyspace.router.clone()), keyspace.router.deadline()),
+        let result = match (self.target, pass) {
+            (_, Pass::Check) => return self.check_chunk(chunk).await,
+            (Target::Store(store), Pass::Write) => store.run(|txn| self.write_chunk(txn, chunk)).await,
+            (Target::Keyspace(keyspace), Pass::Write) => keyspace.run(|txn| self.write_chunk(txn, chunk)).await,
+        };
+        // Only the server knows its limit on a request's size. A key that may exceed it is alone in its chunk.
+        result.map_err(|error| match chunk {
+            [entry] if entry.size_bytes() > TRANSACTION_BYTES_MAX && !error.is_transient() => {
+                ClientError::Refused(failure_in(format!("the key `{}`", entry.key.escape_ascii()), &error))
+            }
+            _ => error,
+        })
+    }
+
+    async fn check_chunk(&self, chunk: &[LoadEntry]) -> Result<u64, ClientError> {
+        let (source, deadline) = match self.target {
+            Target::Store(store) => (Source::Store(store.client().clone()), store.client().deadline()),
+            Target::Keyspace(keyspace) => (Source::Keyspace(keyspace.router.clone()), keyspace.router.deadline()),
         };
 
         // Nothing commits this view, so the check only reads.

@@ -3,19 +3,21 @@
 use super::client::{StoreClient, Transport};
 use crate::admin::error::Result;
 use crate::admin::health::alarms::UNEXPECTED_RESPONSE;
-use crate::{Keyspace, Level};
+use crate::{Keyspace, Level, ReadToken};
 use bytes::Bytes;
-use concur_kv::{Answer, KeyValue, LeaseId, Query};
+use concur_kv::{Answer, KeyValue, LeaseId, Query, RangeQuery};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-const PARALLEL_LEASES_MAX: usize = 128;
-const PARALLEL_SHARDS_MAX: usize = 8;
+const PARALLEL_READS_MAX: usize = 64;
+const PARALLEL_SHARDS_MAX: usize = 4;
+/// How often a key is read again whose lease keeps being replaced.
+const ATTEMPTS_MAX: usize = 8;
 
 impl StoreClient {
-    /// The remaining lifetime of each key that has a TTL or a lease, rounded up to whole seconds. It is zero if the lease has ended.
-    /// Each lease costs one read, which etcd's API serves as `strong`.
+    /// The remaining lifetime of each key that has a TTL or a lease, rounded up to whole seconds. It is zero if the key is gone.
+    /// A key that was written again has its present lifetime, if that can be found. Each lease costs one read.
     ///
     /// # Errors
     ///
@@ -23,10 +25,37 @@ impl StoreClient {
     pub async fn remaining_ttls(&self, level: Level, kvs: &[KeyValue]) -> Result<BTreeMap<Bytes, Duration>> {
         let leases = BTreeSet::from_iter(kvs.iter().map(|kv| kv.lease).filter(|lease| *lease != LeaseId::NONE));
         let reads = Vec::from_iter(leases.into_iter().map(|lease| async move { Ok((lease, self.remaining_ttl(level, lease).await?)) }));
-        let ttls: Result<BTreeMap<LeaseId, Duration>> = stream::iter(reads).buffer_unordered(PARALLEL_LEASES_MAX).try_collect().await;
+        let ttls: Result<BTreeMap<LeaseId, Duration>> = stream::iter(reads).buffer_unordered(PARALLEL_READS_MAX).try_collect().await;
 
         let ttls = ttls?;
-        Ok(kvs.iter().filter_map(|kv| Some((kv.key.clone(), *ttls.get(&kv.lease)?))).collect())
+        let mut by_key = BTreeMap::from_iter(kvs.iter().filter_map(|kv| Some((kv.key.clone(), *ttls.get(&kv.lease)?))));
+
+        // Every put with a TTL ends the key's earlier lease, so that alone does not show that the key has expired.
+        let ended = Vec::from_iter(by_key.extract_if(.., |_, ttl| ttl.is_zero()).map(|(key, _)| self.present_ttl(level, key)));
+        let present: Vec<_> = stream::iter(ended).buffer_unordered(PARALLEL_READS_MAX).try_collect().await?;
+        by_key.extend(present.into_iter().flatten());
+        Ok(by_key)
+    }
+
+    /// Reads a key again. Returns `None` if it no longer expires, or keeps changing.
+    async fn present_ttl(&self, level: Level, key: Bytes) -> Result<Option<(Bytes, Duration)>> {
+        let mut ended_lease = LeaseId::NONE;
+        for _ in 0..ATTEMPTS_MAX {
+            let (answer, _) = self.range(Some(level), &ReadToken::default(), RangeQuery::key(&key)).await?;
+            let lease = match answer.kvs.first().map(|kv| kv.lease) {
+                Some(LeaseId::NONE) => break,
+                Some(lease) if lease != ended_lease => lease,
+                // The key is gone, or its lease is due and about to delete it.
+                _ => return Ok(Some((key, Duration::ZERO))),
+            };
+
+            let ttl = self.remaining_ttl(level, lease).await?;
+            if !ttl.is_zero() {
+                return Ok(Some((key, ttl)));
+            }
+            ended_lease = lease;
+        }
+        Ok(None)
     }
 
     async fn remaining_ttl(&self, level: Level, id: LeaseId) -> Result<Duration> {

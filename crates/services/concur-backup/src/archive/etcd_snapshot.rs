@@ -31,8 +31,15 @@ impl SavedBackup {
     ///
     /// # Errors
     ///
-    /// Fails if the file is truncated, damaged or too large.
+    /// Fails if the file is truncated, damaged or too large, or if `namespace` names a keyspace's shard.
     pub fn from_etcd_snapshot(path: &Path, namespace: &str, spool_bytes_max: Option<u64>) -> Result<Self> {
+        if let Some(keyspace) = concur_directory::keyspace_of_shard(namespace) {
+            return Err(invalid(format!(
+                "{namespace} names a shard. Restore etcd's snapshot into a namespace, and then load its keys into {keyspace} with \
+                 `concur put --from`"
+            )));
+        }
+
         let name = path.display().to_string();
         let source = File::open(path).map_err(with_context(format!("cannot read {name}")))?;
         let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
