@@ -107,7 +107,7 @@ fn matrix_interrupted_load_names_its_keys_and_a_repetition_completes_it() {
     let kvs = Value::from_iter((0..40_000).map(|number| json!({ "key": format!("p/{number:05}"), "value": "v" })));
     save(&cluster, "keys.json", &json!({ "kvs": kvs }));
 
-    cli.command("put --from keys.json -n small").assert_fails_with(3, &["the first 16384 keys are loaded", "the next 16384"]);
+    cli.command("put --from keys.json -n small").assert_fails_with(1, &["the first 16384 keys are loaded", "the next 16384"]);
     assert!((16_384..32_768).contains(&count_keys(&cli, "-n small")));
 
     cli.run("namespace set small --quota 1GiB");
