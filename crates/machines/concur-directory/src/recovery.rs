@@ -14,8 +14,8 @@ mod plan;
 pub(crate) mod succession;
 mod survey;
 
-pub use growth::GrowthRole;
 pub use plan::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};
+pub use succession::GrowthRole;
 pub use survey::{NodeReport, QuorumState, RecoverySurvey, ReplicaReport};
 
 use crate::{DIRECTORY_NAME, GrowthStage, GrowthView, NamespaceView, SuccessionView};

@@ -7,21 +7,12 @@
 //! than the successor's.
 //!
 //! A recovered directory cannot tell whether it has forgotten the switch, and one disaster often takes a parent with it. Only going forward
-//! is safe in both cases, so a parent's succession switches a growth that the directory has inherited.
+//! is safe in both cases, so a parent's succession switches a growth that the directory has inherited. That holds even after an order to
+//! cancel it, which only the parents' own reports can confirm.
 
 use crate::DirectoryError::{self, Invalid};
-use crate::{Availability, Directory, Growth, GrowthStage, Route};
-
-/// What a growth requires of a successor's first state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum GrowthRole {
-    /// It must be sealed for the growth to this route.
-    SealedParent(Route),
-    /// It must be empty and closed, unless its source has opened.
-    Child,
-    /// It must be empty and closed, and has no source.
-    LostChild,
-}
+use crate::recovery::succession::GrowthRole;
+use crate::{Availability, Directory, Growth, GrowthStage};
 
 impl Directory {
     /// The role of a successor of this namespace, if it has a source.
@@ -63,13 +54,13 @@ impl Directory {
         }
     }
 
-    fn may_have_switched(&self, growth: &Growth) -> bool {
+    pub(crate) fn may_have_switched(&self, growth: &Growth) -> bool {
         // The children may have been recovered since the directory.
         let children = growth.children.shard_names(&growth.keyspace).filter_map(|name| Some(self.namespace(&name)?.0));
         let mut ids = children.flat_map(|id| self.predecessors(id).into_iter().chain([id]));
         match growth.stage {
             GrowthStage::Copying => ids.any(|id| self.recovery.inherited_ids.contains(&id)),
-            GrowthStage::Cancelling => false,
+            GrowthStage::Cancelling => growth.is_switch_in_doubt,
             GrowthStage::Switched => true,
         }
     }

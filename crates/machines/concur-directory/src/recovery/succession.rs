@@ -22,7 +22,7 @@ mod state;
 
 pub use duties::restored_revision;
 pub use progress::SuccessionView;
-pub use state::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, Successions};
+pub use state::{CopyPosition, GrowthRole, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, Successions};
 
 use crate::commands::{FINAL_EPOCH, new_namespace};
 use crate::{AuditEvent, Author, Directory, DirectoryError, GroupReport, Holder, Lifecycle, Namespace};

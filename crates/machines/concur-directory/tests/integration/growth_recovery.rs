@@ -2,14 +2,16 @@
 
 use crate::model::{ExecuteChecked, Model, names};
 use crate::recovery::survey;
-use concur_base::{Epoch, GroupId};
+use concur_base::{Epoch, GroupId, Time};
 use concur_directory::recovery::{GrowthRole, NamespaceAction, RecoveryStep, plan_recovery};
 use concur_directory::{
-    AdminRequest, Author, Command, CopyKind, CopyPosition, DirectoryReport, DirectoryRequest, GrowthStage, History, KeyspaceChange,
-    NewRoute, ParentPhase, ParentProgress, Placement, RestoreRequest, SavedState, SeedSource, SuccessionStep, Survival,
+    AdminRequest, Agent, Author, Command, CopyKind, CopyPosition, DirectoryReport, DirectoryRequest, GrowthStage, History, HostingState,
+    Job, KeyspaceChange, NewRoute, Operation, ParentPhase, ParentProgress, Placement, RestoreRequest, SavedState, SeedSource,
+    SuccessionStep, Survival,
 };
-use concur_peers::Newcomer;
+use concur_peers::{Configuration, Newcomer};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 const RECEIPT: u64 = 0xe1;
 
@@ -97,14 +99,28 @@ impl Growing {
         for node in succession.awaited.clone() {
             self.execute(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position: Some(CopyPosition::default()) }));
         }
-        for command in self.model.leader_commands().into_iter().filter(|command| matches!(command, Command::Succession(..))) {
-            self.execute(command);
-        }
+        self.execute(self.seed_order());
 
         let role = self.model.directory.growth_role(shard);
         self.execute(Command::Succession(id, SuccessionStep::Complete));
         self.confirm(shard);
         role
+    }
+
+    /// The model's own leader does not follow a recovery of the directory.
+    fn seed_order(&self) -> Command {
+        let directory = &self.model.directory;
+        let mut leader = self.model.directory_leader();
+        let group = leader.groups.get_mut(&GroupId(0)).unwrap();
+        group.configuration = Configuration { history: directory.position().0, ..self.model.directory_members() }.into();
+
+        let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(directory, &leader, &HostingState::default(), Time(0));
+        let views = pass.jobs.into_iter().filter_map(|(_, job)| if let Job::Lead(view) = job { Some(view) } else { None });
+        let order = views.flat_map(|view| view.duties(directory)).flatten().find_map(|operation| match operation {
+            Operation::Execute(command) if matches!(*command, Command::Succession(..)) => Some(*command),
+            _ => None,
+        });
+        order.unwrap()
     }
 
     fn recover_directory(&mut self) {
@@ -116,6 +132,9 @@ impl Growing {
             ..DirectoryReport::default()
         }];
         self.model.directory = self.model.directory.successor(&reports[0], &reports, &Author::default()).unwrap().0;
+        for node in Vec::from_iter(self.model.directory.nodes.keys().cloned()) {
+            self.model.register(&node, 1);
+        }
         self.execute(Command::ResumeAfterRecovery);
     }
 
@@ -170,6 +189,16 @@ fn recovered_directory_takes_a_lost_parent_for_switched() {
         growing.recover(&child);
     }
     assert_eq!(growing.stage(), Some(GrowthStage::Copying));
+
+    assert!(matches!(growing.recover(&growing.parents[0].clone()), Some(GrowthRole::SealedParent(_))));
+    assert_eq!(growing.stage(), Some(GrowthStage::Switched));
+}
+
+#[test]
+fn cancellation_after_a_forgotten_switch_unseals_no_parent() {
+    let mut growing = Growing::start();
+    growing.recover_directory();
+    growing.set_shard_count(2);
 
     assert!(matches!(growing.recover(&growing.parents[0].clone()), Some(GrowthRole::SealedParent(_))));
     assert_eq!(growing.stage(), Some(GrowthStage::Switched));

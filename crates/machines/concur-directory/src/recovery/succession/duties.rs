@@ -3,9 +3,8 @@
 //! A node's copy of the directory may go back after a crash. So a seal names the orders that caused it, and ends only once each of them is
 //! withdrawn. A node never installs the state of a group that it has started or erased.
 
-use super::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep};
+use super::{CopyPosition, GrowthRole, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep};
 use crate::commands::FINAL_EPOCH;
-use crate::recovery::growth::GrowthRole;
 use crate::{Command, Directory, Holder, HostingState, JobId, LocalNode, Namespace, Node, Operation, local_reads_wait};
 use concur_base::{Epoch, GroupId};
 use concur_peers::{Configuration, LOCAL_READS_MS_MAX, Member, clock_epoch};

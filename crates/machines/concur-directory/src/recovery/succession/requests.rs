@@ -1,9 +1,8 @@
 //! Validates the orders to recover or restore a namespace, and to release its former copies.
 
-use super::{RestoreRequest, SeedSource, Succession};
+use super::{GrowthRole, RestoreRequest, SeedSource, Succession};
 use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_voters;
-use crate::recovery::growth::GrowthRole;
 use crate::{
     AdminRequest, Availability, Command, Directory, DirectoryError, Environment, HISTORY_MS_MAX, Holder, Lifecycle, Namespace,
     NamespaceSpec, NodeState, Placement, Survival,

@@ -1,8 +1,7 @@
 //! The replicated state of successions, and the steps and orders that change it.
 
-use crate::NamespaceSpec;
 use crate::erasure::undone::UndoneErasures;
-use crate::recovery::growth::GrowthRole;
+use crate::{NamespaceSpec, Route};
 use bytes::Bytes;
 use concur_base::{Epoch, GroupId, Malformed, Reader, ReplicaId, Wire, wire_enum, wire_struct};
 use concur_peers::Configuration;
@@ -112,6 +111,17 @@ pub struct Seed {
     pub requires_auth: bool,
     /// What a growth requires of a store. It is not stored: the installing node takes it from its directory.
     pub growth: Option<GrowthRole>,
+}
+
+/// What a growth requires of a successor's first state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GrowthRole {
+    /// It must be sealed for the growth to this route.
+    SealedParent(Route),
+    /// It must be empty and closed, unless its source has opened.
+    Child,
+    /// It must be empty and closed, and has no source.
+    LostChild,
 }
 
 /// A step of a succession. It needs feature level 5.
