@@ -39,6 +39,17 @@ impl World<'_> {
         }
     }
 
+    /// A child says itself that it is open, in case its parent is lost. A node looks for that only now and then.
+    pub(super) fn report_opening(&mut self, child: GroupId) {
+        let is_open = self.shards[&child].kv().growth_status().opened_at.is_some();
+        if is_open
+            && self.rng.chance(100_000)
+            && let Some(command) = self.local_directory().opening_report(child)
+        {
+            self.send_to_directory(command);
+        }
+    }
+
     /// Passes the first reply to a call, or its timeout, to the driver.
     pub(super) fn answer_driver(&mut self, call: u64, reply: Option<CrossReply>) {
         let Some(DriverCall { parent, member, subject }) = self.driver_calls.remove(&call) else { return };

@@ -31,6 +31,7 @@ impl World<'_> {
             self.obey_directory(id)?;
         }
 
+        self.report_opening(id);
         self.drive_growth(id, LEADER);
         if self.variant.has_deposed_leaders && !self.is_healed {
             self.drive_growth(id, FOLLOWER);

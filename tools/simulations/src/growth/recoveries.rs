@@ -23,18 +23,23 @@ impl World<'_> {
         if self.strikes(Fault::Kill, 300_000) {
             self.crash(id, LEADER)?;
         }
-        if self.operator.remaining_disasters == 0 || !self.strikes(Fault::LostState, 100_000) {
+
+        // The surviving copies are most misleading just after a seal or an opening.
+        let shard = &self.shards[&id];
+        let is_handover =
+            shard.kv().growth_phase().is_sealed() || (shard.is_serving && self.directory().is_growth_child(&shard.place.name));
+        if self.operator.remaining_disasters == 0 || !self.strikes(Fault::LostState, if is_handover { 300_000 } else { 50_000 }) {
             return Ok(());
         }
         self.operator.remaining_disasters -= 1;
         self.operator.has_had_disaster = true;
 
         // One disaster often takes the directory and a shard together.
-        let extent = self.rng.below(4);
-        if extent >= 2 {
+        let takes_directory = self.rng.chance(600_000);
+        if takes_directory {
             self.recover_directory()?;
         }
-        if extent < 3 {
+        if !takes_directory || self.rng.chance(750_000) {
             let parent = self.shards[&id].place.parent.as_ref().and_then(|name| self.group_named(name));
             let victim = parent.filter(|_| self.rng.chance(500_000)).unwrap_or(id);
             self.lose_shard(victim);
