@@ -21,8 +21,8 @@ use crate::admin::keyspace::shard_messages::{fold_shard_messages, unknown_keyspa
 use crate::etcd_fallback::lacks_admin_service;
 use concur_base::helpers::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
-use concur_proto::concur::admin::v1::LocateKeyspaceRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::{LocateKeyspaceRequest, LocateKeyspaceResponse};
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeMap;
 
@@ -38,6 +38,8 @@ pub struct KeyspaceAdmin {
     pub(super) map: KeyspaceMap,
     /// The routes that a growth has replaced, and whose shards still exist.
     former_routes: Vec<Route>,
+    /// Whether no quorum of the directory has confirmed the routes.
+    is_stale: bool,
 }
 
 /// The results of one operation on several shards, by shard.
@@ -59,8 +61,11 @@ impl Admin {
     /// Fails if no node responds, or the keyspace does not exist or has no route.
     pub async fn keyspace_admin(&self, name: &str) -> Result<KeyspaceAdmin> {
         let (connection, request) = (self.connector.anonymous().connect().await?, LocateKeyspaceRequest { keyspace: name.into() });
-        let routes = match connection.attempt(client!(AdminClient, connection).locate_keyspace(request)).await {
-            Ok(response) => response.into_inner().routes,
+        let LocateKeyspaceResponse { routes, is_stale, .. } = match connection
+            .attempt(client!(AdminClient, connection).locate_keyspace(request))
+            .await
+        {
+            Ok(response) => response.into_inner(),
             Err(status) if status.code() == tonic::Code::NotFound || lacks_admin_service(&status) => return Err(unknown_keyspace(name)),
             Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await),
         };
@@ -76,7 +81,7 @@ impl Admin {
         let routes =
             routes.into_iter().map(|route| Route::new(route.prefix, Vec::from_iter(route.shards.into_iter().map(|it| it.namespace))));
         let map = KeyspaceMap::new(routes.collect()).map_err(|error| Error::failed(error.to_string()))?;
-        Ok(KeyspaceAdmin { admin: self.clone(), name: name.into(), map, former_routes })
+        Ok(KeyspaceAdmin { admin: self.clone(), name: name.into(), map, former_routes, is_stale })
     }
 }
 

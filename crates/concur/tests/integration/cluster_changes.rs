@@ -119,13 +119,16 @@ async fn local_reads_start_from_the_system_and_a_restart_does_not_undo_an_apply(
 
 #[tokio::test]
 async fn added_route_gets_the_users_of_its_keyspace() {
-    let mut system = System::in_regions(REGIONS);
+    let member = |name: &str| concur::Member::new(name, concur_testkit::free_address(), concur_testkit::free_address());
+    let mut system = System { node_list: true, members: vec![member("a"), member("b"), member("c")], ..System::default() };
     system.keyspaces.push(Keyspace::new("players"));
     system.keyspaces[0].routes.push(Route::new("eu/", 1));
+    let dir = TempDir::new("route-users");
+    system.data_dir = dir.join("data");
     let cluster = system.concur().await.unwrap();
     cluster.apply(&system).await.unwrap();
 
-    let member = cluster.member_at("tokyo").unwrap();
+    let member = cluster.member_at("a").unwrap();
     let shard_of = async |route: usize| {
         let view = member.directory().send(DirectoryRequest::list()).await.unwrap();
         member.store(&view.keyspaces[0].routes[route].shards[0]).unwrap()

@@ -11,8 +11,9 @@ use crate::admin::keyspace::shard_messages::join_namespaces;
 use crate::connection::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
+use concur_base::Level;
 use concur_kv::keyspace::{KeyspaceMap, Route};
-use concur_kv::{AuthCommand, AuthEntry, Command, KvError, Permission, ROOT, RouteUsers, RouteUsersPlan, is_all_keys};
+use concur_kv::{AuthCommand, AuthEntry, Command, KvError, LeaseId, Permission, Query, ROOT, RouteUsers, RouteUsersPlan, is_all_keys};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{ExportUsersRequest, ExportUsersResponse, HashPasswordRequest, KeyPermission};
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,12 +128,28 @@ impl KeyspaceAdmin {
             let context = "the change may be incomplete, because the keyspace's shards cannot be confirmed; repeat the command";
             let current = self.admin.keyspace_admin(&self.name).await.map_err(|error| error.with_context(context))?;
             if current.map.shards().eq(keyspace.map.shards()) {
+                if current.is_stale && results.failed.is_empty() {
+                    current.check_unsealed(range).await.map_err(|error| error.with_context(context))?;
+                }
                 // A parent may have been removed meanwhile.
                 results.failed.retain(|shard, _| current.all_shards_of(range).contains(&shard));
                 return Ok((results, current));
             }
             keyspace = current;
         }
+    }
+
+    /// Asks the shards themselves for a switch that unconfirmed routes may lack. A sealed parent refuses to read a lease.
+    async fn check_unsealed(&self, range: Option<(&Bytes, &Bytes)>) -> Result {
+        let shards = shards_of(self.map.routes(), range);
+        let calls = Vec::from_iter(shards.into_iter().map(|shard| (shard.clone(), self.read_lease(shard))));
+        run_all(calls).await.check()
+    }
+
+    async fn read_lease(&self, shard: &str) -> Result {
+        let query = Query::LeaseTimeToLive { id: LeaseId(1), keys: false, now_ms: 0 };
+        self.open_store(shard).await?.query(Level::Strong, query).await?;
+        Ok(())
     }
 
     /// Waits for a child that is still closed. It refuses even a login.
@@ -200,9 +217,13 @@ impl KeyspaceAdmin {
         connection.call(RequestKind::Read, client!(AdminClient, connection).export_users(ExportUsersRequest { namespace })).await
     }
 
+    async fn open_store(&self, shard: &str) -> Result<Store> {
+        Ok(Store::of(self.admin.connector.within(Scope::of(shard), Purpose::Root).for_client().await?.open_client()?))
+    }
+
     /// Returns the rejection of a command whose effect the shard had already.
     async fn execute(&self, shard: &str, commands: Vec<AuthCommand>) -> Result<Option<KvError>> {
-        let store = Store::of(self.admin.connector.within(Scope::of(shard), Purpose::Root).for_client().await?.open_client()?);
+        let store = self.open_store(shard).await?;
         let mut rejection = None;
         for command in commands {
             match (repetition_error(&command), store.execute(Command::Auth(command)).await) {
