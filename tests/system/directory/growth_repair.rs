@@ -3,10 +3,10 @@
 use super::names;
 use crate::{SHORT_TIMEOUTS, cluster, files_contain};
 use concur_client::admin::Admin;
-use concur_client::directory::{Consent, DirectoryRequest, KeyspaceChange};
+use concur_client::directory::{ClusterView, Consent, DirectoryRequest, KeyspaceChange};
 use concur_client::{Login, Options};
 use concur_kv::keyspace::shard_index;
-use concur_testkit::{Cluster, CommandExt, ROOT_PASSWORD, StartMode};
+use concur_testkit::{Cluster, CommandExt, ROOT_PASSWORD, StartMode, wait_until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -46,12 +46,15 @@ fn assert_values(cluster: &Cluster, value: &str) {
     assert_eq!(actual, expected);
 }
 
+fn open_admin(cluster: &Cluster) -> Admin {
+    let login = Some(Login::new("root", ROOT_PASSWORD));
+    Admin::open(Options { login, timeout: concur_testkit::TIMEOUT, ..Options::new(cluster.client_addresses()) }).unwrap()
+}
+
 /// Orders the growth, and returns the children.
 async fn grow(cluster: &Cluster) -> Vec<String> {
-    let login = Some(Login::new("root", ROOT_PASSWORD));
-    let admin = Admin::open(Options { login, timeout: concur_testkit::TIMEOUT, ..Options::new(cluster.client_addresses()) }).unwrap();
     let request = DirectoryRequest::change_keyspace("k", KeyspaceChange::SetShardCount { prefix: "k".into(), shard_count: 4 });
-    let view = admin.send(request.allow(&[Consent::Clients("k".into())])).await.unwrap();
+    let view = open_admin(cluster).send(request.allow(&[Consent::Clients("k".into())])).await.unwrap();
     view.keyspaces[0].routes[0].growth.clone().unwrap().children
 }
 
@@ -87,14 +90,22 @@ async fn start_held_growth(label: &str) -> (Cluster, Vec<String>, Vec<String>) {
     let children = grow(&cluster).await;
     let mut voters = BTreeSet::new();
     for child in &children {
-        let describe = || Some(cluster.cli().json(&format!("namespace describe {child}"))).filter(|shard| shard["state"] != "creating");
-        voters.extend(names(&cluster.wait_for("a child's start", describe)["voters"]));
+        let output = cluster.cli().retry_until(&format!("namespace describe {child} -o json"), |output| {
+            serde_json::from_slice::<Value>(&output.stdout).is_ok_and(|shard| shard["state"] != "creating")
+        });
+        voters.extend(names(&serde_json::from_slice::<Value>(&output.stdout).unwrap()["voters"]));
     }
     assert_eq!(Vec::from_iter(voters), ["n1", "n2"]);
 
     cluster.kill(2);
     cluster.start(0);
     assert_values(&cluster, "first");
+    let admin = open_admin(&cluster);
+    let has_begun = |view: ClusterView| {
+        let growth = view.keyspaces[0].routes[0].growth.clone().unwrap();
+        growth.progress.iter().all(|progress| progress.phase != Default::default())
+    };
+    wait_until!(cluster, admin.list().await.is_ok_and(has_begun));
     (cluster, parents, children)
 }
 
@@ -135,8 +146,8 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
     put_all(&old, "second");
     assert_eq!(saved_shards(&old.cli().json("backup save during")), parents);
     assert!(!old.cli().command(&format!("snapshot save child -n {}", children[0])).output().unwrap().status.success());
-    let refusal = old.cli().retry_until("erase k0 --keyspace k --yes --history-only --within 1h", |output| !output.status.success());
-    assert!(concur_testkit::text(&refusal.stderr).contains("growing"), "{refusal:?}");
+    let refusal = old.cli().command("erase k0 --keyspace k --yes --timeout 5s").output().unwrap();
+    assert!(!refusal.status.success() && concur_testkit::text(&refusal.stderr).contains("growing"), "{refusal:?}");
     old.cli().run("user remove ada --keyspace k");
 
     old.start(2);
@@ -146,6 +157,17 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
     put_all(&old, "third");
     assert_eq!(saved_shards(&old.cli().json("backup save after")), children);
 
+    put_all(&old, "lost");
+    old.cli().run("restore --keyspace k --from after --yes");
+    assert_values(&old, "third");
+    old.cli().command("restore --keyspace k --from during --yes").assert_fails_with(3, &["remove-route"]);
+    old.cli().run("keyspace remove-route k k --yes");
+    old.cli().run("restore --keyspace k --from during --yes");
+    assert_values(&old, "second");
+    await_shards(&old, &grow(&old).await);
+    assert_values(&old, "second");
+
+    // A store that still took itself for a parent would refuse the erasures.
     let backups = [("before", "first", &parents), ("during", "second", &parents), ("after", "third", &children)];
     for (backup, value, shards) in backups {
         old.cli().run(&format!("restore {} --from {backup} --as {backup}", shard_of(shards, "k0")));
@@ -161,16 +183,6 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
         assert_values(&new, value);
         new.cli().retry("erase k0 --keyspace k --yes");
     }
-
-    put_all(&old, "lost");
-    old.cli().run("restore --keyspace k --from after --yes");
-    assert_values(&old, "third");
-    old.cli().command("restore --keyspace k --from during --yes").assert_fails_with(3, &["remove-route"]);
-    old.cli().run("keyspace remove-route k k --yes");
-    old.cli().run("restore --keyspace k --from during --yes");
-    assert_values(&old, "second");
-    await_shards(&old, &grow(&old).await);
-    assert_values(&old, "second");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 mod clock;
 pub(super) mod coverage;
 pub(super) mod cut;
-mod growth;
+pub(super) mod growth;
 pub(super) mod job;
 mod overlap;
 pub(super) mod removal;

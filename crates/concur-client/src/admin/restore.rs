@@ -13,6 +13,7 @@ mod upload;
 pub use options::RestoreOptions;
 pub use report::{PlannedRestore, RestoreReport};
 
+use super::backup::growth::hidden_shards;
 use super::connection::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
@@ -224,7 +225,9 @@ impl Admin {
         report.gaps.retain(|gap| gap.erasures().is_none() && options.new_name.is_none() && (is_whole || !gap.namespace.is_empty()));
         let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
         let mut warnings = Vec::new();
-        for NamespaceView { name, txn_scope, .. } in view.serving_namespaces().filter(|_| options.new_name.is_none()) {
+        let hidden = hidden_shards(&view);
+        let others = view.serving_namespaces().filter(|namespace| options.new_name.is_none() && !hidden.contains(&namespace.name));
+        for NamespaceView { name, txn_scope, .. } in others {
             if txn_scope.as_ref().is_some_and(|scope| scopes.contains(scope)) && merged.snapshots().all(|(_, entry)| entry.name != *name) {
                 if options.namespace.is_none() && !options.allow_mixed_cuts && !saved_names.contains(name) {
                     return Err(Error::invalid(format!(

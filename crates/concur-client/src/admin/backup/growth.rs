@@ -7,7 +7,7 @@ use concur_directory::{GrowthStage, RouteView};
 use std::collections::BTreeSet;
 
 /// The children before a switch, and the parents after it.
-pub(super) fn hidden_shards(cluster: &ClusterView) -> BTreeSet<&String> {
+pub(in crate::admin) fn hidden_shards(cluster: &ClusterView) -> BTreeSet<&String> {
     routes(cluster).filter_map(|route| route.growth.as_ref()).flat_map(|growth| growth.hidden_shards()).collect()
 }
 
