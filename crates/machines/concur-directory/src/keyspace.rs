@@ -11,7 +11,7 @@
 
 mod growth;
 pub(crate) mod growth_progress;
-pub(crate) mod growth_requests;
+mod growth_requests;
 pub(crate) mod growth_state;
 pub(crate) mod growth_view;
 mod leaders;

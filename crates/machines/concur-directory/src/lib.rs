@@ -88,7 +88,6 @@ pub use error::DirectoryError;
 pub use health::outage::Outage;
 pub use health::{alarms, finding};
 pub use keyspace::growth_progress::{ChildShard, ParentOrder};
-pub use keyspace::growth_requests::GROWTH_LEVEL;
 pub use keyspace::growth_state::{Growth, GrowthStage, PARENT_RETENTION, ParentPhase, ParentProgress, ParentReport};
 pub use keyspace::growth_view::GrowthView;
 pub use keyspace::route::{

@@ -191,11 +191,13 @@ impl Directory {
     }
 
     /// Lists the children instead of the parents, unless they are listed.
-    pub(crate) fn switch_growth(&mut self, growth: Growth) {
+    pub(crate) fn switch_growth(&mut self, mut growth: Growth) {
         if growth.stage == GrowthStage::Switched {
             return;
         }
         self.list_route(&growth.keyspace, growth.children.clone());
+        // A parent that has obeyed a cancellation must begin again.
+        growth.reports.retain(|_, report| report.progress.phase != ParentPhase::Dropped);
 
         let record = self.growth_record_mut(&growth.keyspace, &growth.parents.prefix);
         record.earlier_routes.push(growth.parents.clone());
@@ -208,9 +210,10 @@ impl Directory {
         if growth.stage != GrowthStage::Copying {
             return;
         }
+        let is_switch_in_doubt = self.may_have_switched(&growth);
         let record = self.growth_record_mut(&growth.keyspace, &growth.parents.prefix);
         record.cancellation = Some(reason);
-        record.growth = Some(Growth { stage: GrowthStage::Cancelling, reports: BTreeMap::new(), ..growth });
+        record.growth = Some(Growth { stage: GrowthStage::Cancelling, reports: BTreeMap::new(), is_switch_in_doubt, ..growth });
     }
 
     /// Orders the parents to finish their transactions, whose outcomes other shards may need.

@@ -12,9 +12,6 @@ use concur_base::GroupId;
 use concur_peers::{Configuration, SAFE_DEFAULTS_LEVEL};
 use std::collections::BTreeSet;
 
-/// The feature level from which a route can grow.
-pub const GROWTH_LEVEL: u32 = SAFE_DEFAULTS_LEVEL;
-
 impl Directory {
     /// Begins, continues or cancels a growth, so that the listed `route` ends with this number of shards.
     pub(super) fn prepare_shard_count(&self, name: &str, route: &Route, count: u32, seed: u64, environment: &Environment) -> Prepared {
@@ -37,8 +34,10 @@ impl Directory {
         if let Some(growth) = growth {
             return Err(unfinished_growth_error(growth));
         }
-        if environment.feature_level < GROWTH_LEVEL {
-            return Err(NotReady(format!("a route grows only from feature level {GROWTH_LEVEL}; upgrade and start every node").into()));
+        if environment.feature_level < SAFE_DEFAULTS_LEVEL {
+            return Err(NotReady(
+                format!("a route grows only from feature level {SAFE_DEFAULTS_LEVEL}; upgrade and start every node").into(),
+            ));
         }
         if route.is_removing {
             return Err(NotReady("the route is being removed".into()));

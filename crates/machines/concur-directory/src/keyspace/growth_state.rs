@@ -26,6 +26,8 @@ pub struct Growth {
     pub(crate) open_children: BTreeSet<GroupId>,
     /// Whether a child must erase keys at once or soon. Its parent still has them, so the parents do not stay for [`PARENT_RETENTION`].
     pub(crate) has_erasure: bool,
+    /// Whether it was cancelled by a recovered directory, which may have forgotten its switch.
+    pub(crate) is_switch_in_doubt: bool,
 }
 
 /// The stage of a growth.
@@ -98,6 +100,7 @@ impl Growth {
             reports: BTreeMap::new(),
             open_children: BTreeSet::new(),
             has_erasure: false,
+            is_switch_in_doubt: false,
         }
     }
 
@@ -139,7 +142,7 @@ impl ParentReport {
     }
 }
 
-wire_struct!(Growth { keyspace, parents, children, stage, reports, open_children, has_erasure });
+wire_struct!(Growth { keyspace, parents, children, stage, reports, open_children, has_erasure, is_switch_in_doubt });
 wire_struct!(GrowthRecord { earlier_routes, growth, cancellation });
 wire_enum!(GrowthStage { 0 => Copying, 1 => Cancelling, 2 => Switched });
 wire_struct!(ParentProgress { phase, copied_percent, obstacle });

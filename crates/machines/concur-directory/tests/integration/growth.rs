@@ -323,8 +323,10 @@ fn refusal_of_a_parent_cancels_and_a_seal_switches() {
     let reason = format!("{} cannot begin: it has an unfinished copy", parents(&model)[1]);
     assert_eq!(model.view().keyspaces[0].routes[0].cancellation, Some(reason));
 
+    report(&mut model, 1, ParentPhase::Dropped, None).unwrap();
     report(&mut model, 0, ParentPhase::Sealed, None).unwrap();
     assert_eq!(listed_shards(&model), children(&model));
+    assert_eq!(growth(&model).progress_of(1).phase, ParentPhase::Waiting, "it must begin again");
     assert_eq!(model.view().keyspaces[0].routes[0].cancellation, None);
 }
 
