@@ -5,7 +5,6 @@ Backups from before, during and after the growth must restore. For a debug build
 """
 
 import collections
-import contextlib
 import json
 import os
 import random
@@ -19,6 +18,8 @@ from concurdb import FencingToken, Put
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "transactions"))
 from deployment import FAULT_SECONDS, Cluster, StartMode, parse_arguments, wait_for
+
+from testkit import in_background
 
 HERE = Path(__file__).resolve().parent
 OLD_NODE_COUNT = 3
@@ -207,42 +208,41 @@ def save_backup(cluster, applications, name):
 
 
 def grow_under_faults(cluster, applications, shard_count):
-    """Returns the transfers that the backup `during` must have."""
+    """Kills a node while the parents copy, and another when they seal. Returns the transfers that the backup `during` must have."""
     started_at, first_apply = time.monotonic(), cluster.spawn_apply()
     wait_for("the growth to begin", lambda: first_apply.poll() is not None or cluster.read_route().get("growth"))
     assert first_apply.poll() is None, (cluster.directory / "apply.log").read_text()
     first_apply.kill()
     print("kill -9 concur apply")
 
-    with crashing_a_leader(cluster) as was_growing:
-        assert was_growing, "the growth has ended before the first fault; pass a larger --mib"
-        receipts = save_backup(cluster, applications, "during")
+    growth = cluster.read_route()["growth"]
+    assert growth["stage"] == "STAGE_COPYING", "the copy has ended before the first fault; pass a larger --mib"
+    applications.check()
+    receipts = applications.committed_receipts()
+    backup = in_background(cluster.run, "backup save during")
+    crash(cluster, cluster.leader(random.choice(growth["parents"])), seconds=0)
 
     second_apply = cluster.spawn_apply()
-    while second_apply.poll() is None:
-        assert time.monotonic() - started_at < GROWTH_SECONDS_MAX, f"the growth has not finished: {cluster.read_route()}"
-        with crashing_a_leader(cluster):
-            time.sleep(FAULT_SECONDS)
-        applications.check()
-        time.sleep(random.uniform(0, FAULT_SECONDS))
+    next_victim = cluster.leader(random.choice(growth["parents"]))
+    while cluster.read_route()["growth"]["stage"] == "STAGE_COPYING":
+        assert time.monotonic() - started_at < GROWTH_SECONDS_MAX, f"the copy has not finished: {cluster.read_route()}"
+    crash(cluster, next_victim, FAULT_SECONDS)
 
-    assert second_apply.returncode == 0, (cluster.directory / "apply.log").read_text()
+    assert second_apply.wait() == 0, (cluster.directory / "apply.log").read_text()
     assert cluster.read_route()["ready_count"] == shard_count, f"`apply` has returned before every child was open: {cluster.read_route()}"
     print(f"ok: the route has {shard_count} open shards after {time.monotonic() - started_at:.0f} s")
+
+    # The applications have only just found the children.
+    crash(cluster, cluster.leader(random.choice(growth["children"])), FAULT_SECONDS)
+    backup.result()
     return receipts
 
 
-@contextlib.contextmanager
-def crashing_a_leader(cluster):
-    """Keeps the leader of a parent or a child down. It provides whether a child was still closed."""
-    growth = cluster.read_route()["growth"]
-    shard = random.choice(growth[random.choice(["parents", "parents", "children"])] if growth["stage"] == "STAGE_SWITCHED" else growth["parents"])
-    node = cluster.leader(shard)
-    phases = [progress.get("phase", "").removeprefix("PHASE_").lower() for progress in cluster.read_route()["growth"]["progress"]]
-
-    print(f"kill -9 {node}, the leader of {shard}; the parents are {', '.join(phases)}")
+def crash(cluster, node, seconds):
     cluster.kill(node)
-    yield set(phases) != {"opened"}
+    phases = [progress.get("phase", "").removeprefix("PHASE_").lower() for progress in cluster.read_route()["growth"]["progress"]]
+    print(f"kill -9 {node}; the parents are {', '.join(phases)}")
+    time.sleep(seconds)
     cluster.start(node)
 
 
