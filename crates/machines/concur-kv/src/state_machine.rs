@@ -5,6 +5,7 @@ use crate::command::{Command, Query};
 use crate::cross_txn::{CrossError, CrossReply};
 use crate::footprint::footprint;
 use crate::incremental_apply::SLICE_NS;
+use crate::keyspace::growth::GrowthPhase;
 use crate::kv::Obstacle;
 use crate::purge::ErasureCommand;
 use crate::reply::{Answer, Reply};
@@ -155,7 +156,8 @@ impl StateMachine for Kv {
     }
 
     fn skippable_time_ms(&self) -> u64 {
-        if self.growth_phase().is_serving() { self.leases.skippable_time_ms() } else { 0 }
+        // A seal stops the clock, so the children would lose the time that no tick had counted by then.
+        if self.growth_phase() == GrowthPhase::Idle { self.leases.skippable_time_ms() } else { 0 }
     }
 
     fn skip_time(&mut self, skipped_ms: u64) {

@@ -126,6 +126,20 @@ fn assert_refuses_clients(shard: &mut Shard, error: KvError) {
 }
 
 #[test]
+fn copying_parent_skips_no_time_that_its_seal_would_lose() {
+    let (mut parent, _) = parent_and_child();
+    parent.run(Command::LeaseGrant { id: LEASE, ttl_s: 3000 });
+    parent.tick(0, 250);
+    let skippable_ms = parent.kv.skippable_time_ms();
+    assert!(skippable_ms >= 3_000_000);
+
+    parent.grow(BEGIN);
+    assert_eq!(parent.kv.skippable_time_ms(), 0);
+    parent.grow(CANCEL);
+    assert_eq!(parent.kv.skippable_time_ms(), skippable_ms);
+}
+
+#[test]
 fn sealed_parent_and_closed_child_refuse_clients() {
     let (mut parent, mut child) = parent_and_child();
     parent.run(Command::LeaseGrant { id: LEASE, ttl_s: 5 });
