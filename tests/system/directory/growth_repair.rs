@@ -160,7 +160,7 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
     put_all(&old, "lost");
     old.cli().run("restore --keyspace k --from after --yes");
     assert_values(&old, "third");
-    old.cli().command("restore --keyspace k --from during --yes").assert_fails_with(3, &["remove-route"]);
+    old.cli().command("restore --keyspace k --from during --yes").assert_fails_with(3, &["has grown", "--as", "remove-route"]);
     old.cli().run("keyspace remove-route k k --yes");
     old.cli().run("restore --keyspace k --from during --yes");
     assert_values(&old, "second");
@@ -172,7 +172,6 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
     for (backup, value, shards) in backups {
         old.cli().run(&format!("restore {} --from {backup} --as {backup}", shard_of(shards, "k0")));
         assert_eq!(old.cli().run(&format!("get k0 --value-only -n {backup}")).trim(), format!("{value}-of-k0."));
-        old.cli().run(&format!("erase k0 -n {backup} --yes"));
 
         let mut new = protected("growth-restored", 3);
         for i in 0..3 {
@@ -183,6 +182,7 @@ async fn matrix_backups_from_before_during_and_after_a_growth_restore() {
         assert_values(&new, value);
         new.cli().retry("erase k0 --keyspace k --yes");
     }
+    old.cli().run("erase k0 -n during --yes");
 }
 
 #[tokio::test]

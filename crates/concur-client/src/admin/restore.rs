@@ -306,7 +306,7 @@ impl Admin {
                 Ok((target, voters)) => {
                     let revived_users = plan.revived_users(&target);
                     let replaces_users = replaces && revived_users.is_some();
-                    report.revived_users.extend(revived_users.map(|users| (name.clone(), users)));
+                    self.report_revived_users(plan, revived_users, report);
                     report.planned.push(PlannedRestore { name, voters, replaces, replaces_users, saved_ms, revision });
                 }
                 Err(error) => drop(report.failed.insert(name, error)),
@@ -353,6 +353,19 @@ impl Admin {
         Ok((target, receivers))
     }
 
+    fn report_revived_users(&self, plan: &RestorePlan<'_>, users: Option<Vec<String>>, report: &mut RestoreReport) {
+        let Some(users) = users else { return };
+        if plan.replaced.is_some_and(|replaced| replaced.is_primary && replaced.is_protected) {
+            let warning = format!(
+                "the saved users of {} with the role `root` become admins of the whole cluster; check `concur operator list` afterwards. \
+                 The present operators, such as root, keep their passwords",
+                plan.name
+            );
+            report.warn(self, &warning);
+        }
+        report.revived_users.insert(plan.name.to_owned(), users);
+    }
+
     async fn restore_namespace(
         &self,
         plan: &RestorePlan<'_>,
@@ -366,7 +379,7 @@ impl Admin {
         Box::pin(self.record_undone_erasures(plan, report)).await;
         let revived_users = plan.revived_users(&target);
         let id = self.upload(plan, target, &receivers).await?;
-        report.revived_users.extend(revived_users.map(|users| (name.to_owned(), users)));
+        self.report_revived_users(plan, revived_users, report);
         let namespace = self.await_restore(plan, id, options.wait_time).await?;
         Box::pin(self.record_copy(plan, namespace.id, report)).await;
         // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.

@@ -146,3 +146,26 @@ async fn added_route_gets_the_users_of_its_keyspace() {
     let repetition = added.execute(Command::Auth(add_user("ada")).by_node()).await.unwrap_err();
     assert!(matches!(repetition, ClientError::Store(KvError::UserExists)), "{repetition}");
 }
+
+#[tokio::test]
+async fn route_grows_with_consent() {
+    let member = concur::Member::new("a", concur_testkit::free_address(), concur_testkit::free_address());
+    let dir = TempDir::new("route-growth");
+    let mut system = System { node_list: true, members: vec![member], data_dir: dir.join("data"), ..System::default() };
+    system.keyspaces.push(Keyspace::new("players"));
+    system.keyspaces[0].routes.push(Route::new("eu/", 1));
+    system.keyspaces[0].routes[0].replicas = Some(1);
+    let cluster = system.concur().await.unwrap();
+    cluster.apply(&system).await.unwrap();
+
+    let member = cluster.member_at("a").unwrap();
+    let shards = async || member.directory().send(DirectoryRequest::list()).await.unwrap().keyspaces.remove(0).routes.remove(0).shards;
+    member.store(&shards().await[0]).unwrap().put("eu/ada", "100").await.unwrap();
+
+    system.keyspaces[0].routes[0].shards = 2;
+    assert!(cluster.apply(&system).await.is_err(), "it needs consent");
+    cluster.apply_with_consent(&system, &[Consent::Clients("players".into())]).await.unwrap();
+
+    let child = &shards().await[concur_kv::keyspace::shard_index(b"eu/ada", 2) as usize];
+    assert!(member.store(child).unwrap().get("eu/ada").await.unwrap().is_some());
+}

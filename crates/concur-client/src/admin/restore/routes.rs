@@ -28,6 +28,14 @@ pub(super) fn check_routes(merged: &MergedBackup<'_>, view: &ClusterView) -> Res
         let mut overlapping = keyspace.routes.iter().filter(|route| route.prefix.starts_with(prefix) || prefix.starts_with(&route.prefix));
         if let Some(route) = overlapping.find(|route| route.is_removing || !route.shards.contains(&entry.name)) {
             let (name, prefix) = (&keyspace.name, route.prefix.escape_ascii());
+            if route.earlier_routes.iter().any(|shards| shards.contains(&entry.name)) {
+                return Err(Error::invalid(format!(
+                    "nothing was changed: the route `{prefix}` of {name} has grown since this backup. To read a saved shard and its history, \
+                     run `concur restore {} --from BACKUP --as NAME`. To go back, first remove the route, and its data, with \
+                     `concur keyspace remove-route`",
+                    entry.name
+                )));
+            }
             return Err(Error::invalid(format!(
                 "nothing was changed: the route `{prefix}` of {name} is not the saved one, but has the same keys; first remove it, and its \
                  data, with `concur keyspace remove-route`"
