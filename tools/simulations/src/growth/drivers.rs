@@ -43,6 +43,7 @@ impl World<'_> {
     pub(super) fn report_opening(&mut self, child: GroupId) {
         let is_open = self.shards[&child].kv().growth_status().opened_at.is_some();
         if is_open
+            && (self.variant.has_opening_reports || self.is_healed)
             && self.rng.chance(100_000)
             && let Some(command) = self.local_directory().opening_report(child)
         {

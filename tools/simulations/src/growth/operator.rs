@@ -92,18 +92,20 @@ impl World<'_> {
         let count = self.shard_count();
         match self.growth() {
             None if self.rng.chance(100_000) => self.variant.shard_counts.into_iter().find(|next| *next > count),
-            Some(growth) if growth.stage == GrowthStage::Copying && self.may_cancel() => {
-                self.operator.remaining_cancellations -= 1;
-                Some(count)
-            }
+            Some(growth) if growth.stage == GrowthStage::Copying && self.decides_to_cancel() => Some(count),
             _ => None,
         }
     }
 
-    fn may_cancel(&mut self) -> bool {
+    fn decides_to_cancel(&mut self) -> bool {
         // A recovered directory may have forgotten the switch, so that is the most dangerous time for it.
-        let per_million = if self.directory().is_paused() { 500_000 } else { 50_000 };
-        !self.is_healed && self.operator.remaining_cancellations > 0 && self.rng.chance(per_million)
+        if self.directory().is_paused() {
+            return self.rng.chance(500_000);
+        }
+
+        let cancels = !self.is_healed && self.operator.remaining_cancellations > 0 && self.rng.chance(50_000);
+        self.operator.remaining_cancellations -= u32::from(cancels);
+        cancels
     }
 
     /// Gives each part that is in doubt the outcome of its home's part.

@@ -106,6 +106,7 @@ fn choose_variant(rng: &mut Rng) -> Variant {
         has_compactions: rng.chance(500_000),
         has_full_shards: rng.chance(200_000),
         has_deposed_leaders: rng.chance(400_000),
+        has_opening_reports: rng.chance(300_000),
     }
 }
 

@@ -63,6 +63,8 @@ pub(super) struct Variant {
     pub(super) has_full_shards: bool,
     /// Whether followers also drive the growth, as deposed leaders do.
     pub(super) has_deposed_leaders: bool,
+    /// Whether children report their opening before the faults are healed. Those reports may be late, so safety must not need them.
+    pub(super) has_opening_reports: bool,
 }
 
 /// The directory's states so far.
