@@ -4,6 +4,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, format_size, insert_bytes, or_dash, problem_json, state_name};
 use concur_client::admin::KeyspaceStatus;
 use concur_client::directory::{ClusterView, KeyspaceView, NamespaceView, RegionRule};
+use concur_directory::shard_names::join_namespaces;
 use concur_directory::{GrowthStage, GrowthView, RouteView};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,6 +153,10 @@ pub(crate) fn print_keyspace_status(status: &KeyspaceStatus, output: &OutputArgs
         tables.extend((!rows.is_empty()).then(|| table.render()));
         for route in &keyspace.routes {
             let prefix = prefix_text(&route.prefix);
+            if let Some(growth) = route.growth.as_ref().filter(|growth| growth.has_opened()) {
+                let parents = join_namespaces(growth.parents.iter().map(String::as_str));
+                tables.push(format!("The old shards of {prefix} are erased ten minutes after its growth: {parents}.\n"));
+            }
             tables.extend(
                 route.cancellation.as_ref().map(|reason| format!("The last growth of {prefix} was cancelled, because {reason}.\n")),
             );

@@ -9,12 +9,15 @@ use std::collections::BTreeMap;
 
 const SHARDS_KEY: &str = "shards";
 
-/// The risk of a growth in this keyspace.
-pub(super) fn growth_risk(keyspace: &str) -> Risk {
-    let reason = format!(
-        "the growth of {keyspace} ends every lock, election and lease of the route once, and the route's revision history ends with its \
-         old shards"
+/// The risk of a growth in this keyspace, from this number of shards.
+pub(super) fn growth_risk(keyspace: &str, old_count: u32) -> Risk {
+    let mut reason = format!(
+        "the growth of {keyspace} cannot be undone. It ends every lock, election and lease of the route once, and the route's revision \
+         history ends with its old shards"
     );
+    if old_count == 1 {
+        reason += ". From then on, the route's locks, elections, services and caches work only with a {tag} in their names";
+    }
     Risk { consent: Consent::Clients(keyspace.into()), reason }
 }
 
@@ -56,7 +59,7 @@ impl GrowthPlanner<'_> {
         // The children inherit the result of the other steps. A quota that is meant for them may be too low for their parents.
         let position = change.steps.len().saturating_sub(usize::from(lowers_quota));
         change.steps.insert(position, change.subject.step(Action::Grow { shard_count }));
-        change.risks.push(growth_risk(change.subject.name()));
+        change.risks.push(growth_risk(change.subject.name(), ordered_count));
 
         match self.rehearse(self.model.clone(), change, position) {
             Ok(counts) => change.new_shard_counts = counts,

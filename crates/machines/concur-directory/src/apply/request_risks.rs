@@ -54,8 +54,10 @@ pub fn request_risks(before: &Observation, after: &ClusterView, find_strategy: F
     for new in after.namespaces.iter().filter(|namespace| is_live(namespace)).filter(is_new) {
         let owner = new.keyspace.as_ref().unwrap_or(&new.name);
         // A child is no more open than its parent.
-        let is_child = new_model.directory.is_growth_child(&new.name);
-        let risk = if is_child { Some(growth_risk(owner)) } else { opening_risk(owner, &new.spec.settings) };
+        let risk = match new_model.directory.growth_of(&new.name).filter(|_| new_model.directory.is_growth_child(&new.name)) {
+            Some(growth) => Some(growth_risk(owner, growth.parents.shard_count)),
+            None => opening_risk(owner, &new.spec.settings),
+        };
         risks.extend(risk.filter(|risk| !risks.contains(risk)));
     }
     risks

@@ -124,7 +124,7 @@ pub(super) fn unfinished_growth_error(growth: &Growth) -> DirectoryError {
         GrowthStage::Cancelling => format!("the growth of {subject} is being cancelled; retry when that has ended"),
         GrowthStage::Switched if !growth.has_opened() => format!("{subject} is opening its {new_count} new shards; retry afterwards"),
         GrowthStage::Switched => format!(
-            "{subject} has just grown, and keeps its earlier shards for {} minutes; retry when they are gone",
+            "{subject} has just grown, and keeps its earlier shards for {} minutes; retry when `concur keyspace show` no longer mentions them",
             PARENT_RETENTION.as_secs() / 60
         ),
     };

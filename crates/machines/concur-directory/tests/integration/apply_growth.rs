@@ -99,6 +99,16 @@ fn single_request_needs_the_same_consent_but_a_cancellation_needs_none() {
 }
 
 #[test]
+fn consent_names_the_need_for_tags_only_if_the_route_has_one_shard() {
+    for (old_count, needs_tags) in [(1, true), (2, false)] {
+        let model = cluster(old_count);
+        let reason = plan(&model, &file(&model, 4)).unwrap().changes.remove(0).risks.remove(0).reason;
+        assert!(reason.contains("cannot be undone"), "{reason}");
+        assert_eq!(reason.contains("{tag}"), needs_tags, "{reason}");
+    }
+}
+
+#[test]
 fn old_number_cancels_and_stops_the_rollout_that_watches() {
     let mut model = cluster(2);
     set_count(&mut model, 4).unwrap();
