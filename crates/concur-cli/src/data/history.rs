@@ -110,7 +110,12 @@ impl HistoryArgs {
             self.output.note_limit("changes");
         }
         if let Some(start_time) = start_time.filter(|_| self.since.is_none()) {
-            print_message(MessageKind::Note, &format!("the history begins at {start_time}; earlier changes are not retained"));
+            let note = if report.changes.iter().any(|change| change.time.is_none()) {
+                format!("times and authors begin at {start_time}; earlier changes lack them, and may be incomplete")
+            } else {
+                format!("the history begins at {start_time}; earlier changes are not retained")
+            };
+            print_message(MessageKind::Note, &note);
         }
     }
 }

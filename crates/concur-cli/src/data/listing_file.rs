@@ -16,6 +16,9 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::time::Duration;
 
 const EXPECTED_INPUT: &str = "the output of `concur get -o json`";
+/// The fields that `concur get` prints for a key. Any other is refused, because a misspelt `ttl` would keep its key for ever.
+const ENTRY_FIELDS: [&str; 9] =
+    ["key", "key_base64", "value", "value_base64", "create_revision", "mod_revision", "version", "lease", "ttl"];
 
 /// The checked keys of one or more listings.
 pub(crate) struct ListingFile {
@@ -140,6 +143,10 @@ impl<'de> Visitor<'de> for KeysVisitor<'_> {
 
 impl Parser {
     fn add(&mut self, fields: &Map<String, Value>) -> Result<(), String> {
+        if let Some(name) = fields.keys().find(|name| !ENTRY_FIELDS.contains(&name.as_str())) {
+            return Err(format!("it has the unknown field `{name}`; a key has `key`, `value` and perhaps `ttl`"));
+        }
+
         let key = bytes_field(fields, "key")?.filter(|key| !key.is_empty()).ok_or("it has no key")?;
         let value = bytes_field(fields, "value")?.ok_or("it has no value; print the keys again, without --keys-only")?;
         let lease = fields.get("lease").filter(|lease| !lease.is_null() && *lease != "");
@@ -259,6 +266,7 @@ mod tests {
             (r#"{"kvs": [{"key": "", "value": "b"}]}"#, "no key"),
             (r#"{"kvs": [{"key": "a", "value": 1}]}"#, "one string"),
             (r#"{"kvs": [{"key": "a", "value_base64": "?"}]}"#, "not Base64"),
+            (r#"{"kvs": [{"key": "a", "value": "b", "tll": 5}]}"#, "unknown field `tll`"),
         ] {
             let error = ListingFile::read(input.as_bytes()).err().expect(input).to_string();
             assert!(error.contains(reason), "{input}: {error}");

@@ -56,6 +56,7 @@ impl StoreArgs<'_> {
             }
             let value = json!({ "written": loaded.written, "unchanged": loaded.unchanged, "leased": leased, "expired": expired });
             output.print(&value, |_| {
+                let leased = leased.min(loaded.written);
                 let details =
                     [(loaded.unchanged, "already there"), (leased, "with a TTL in place of a lease"), (expired, "left out as expired")];
                 let details = details.into_iter().filter(|(count, _)| *count > 0).map(|(count, text)| format!(", {count} {text}"));

@@ -224,7 +224,11 @@ impl HolderArgs {
         }
         match outcome {
             Ok(Some(code)) => from_exit_code(code),
-            Ok(None) => fail(LOST_CODE, "the lock may be lost: it was revoked, deleted or not renewed in time while the command ran"),
+            Ok(None) => {
+                let growth = if self.keyspace.is_some() { ", or its keyspace has grown" } else { "" };
+                let message = format!("the lock may be lost: it was revoked, deleted or not renewed in time while the command ran{growth}");
+                fail(LOST_CODE, &message)
+            }
             Err(error) => {
                 let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND_CODE } else { NOT_EXECUTABLE_CODE };
                 fail(code, &format!("cannot run {}: {error}", self.command.first().cloned().unwrap_or_default().display()))

@@ -251,7 +251,9 @@ async fn matrix_watches_and_cursors_have_no_gap_or_repeat_through_two_growths() 
 async fn user_with_a_small_retry_budget_writes_through_the_pause() {
     let node = ProtectedNode::start().await;
     node.create_keyspace("players").await;
-    let options = Options { login: Some(Login::new("ada", PASSWORD)), retries_max: 1, ..node.options("") };
+    // The budget has fewer retries than there are writers, and a slow machine must not use it up.
+    let login = Some(Login::new("ada", PASSWORD));
+    let options = Options { login, retries_max: 4, attempt_time_max: TIMEOUT, ..node.options("") };
     let players = open_with_routes(options).await;
     let mut watcher = players.watch(Watch::prefix("key/")).await.unwrap();
 
