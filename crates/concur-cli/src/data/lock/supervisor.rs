@@ -114,9 +114,10 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
             return Ok(was_always_held.then_some(code));
         }
         let deadline = lost_at();
-        let is_renewed = deadline > reported + POLL_INTERVAL;
+        // A renewal makes the deadline later, and a keyspace's growth earlier.
+        let has_moved = deadline.abs_diff(reported) > POLL_INTERVAL;
         // The watchdog may itself be stopped or dead.
-        if lock.remaining() <= KILL_MARGIN || (is_renewed && group.set_deadlines(deadline, lock_delay, Some(command_id)).is_err()) {
+        if lock.remaining() <= KILL_MARGIN || (has_moved && group.set_deadlines(deadline, lock_delay, Some(command_id)).is_err()) {
             was_always_held = false;
             group.signal(Signal::KILL);
             // The command may have left the group.
@@ -125,7 +126,7 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
         } else {
             job_control.poll();
         }
-        reported = if is_renewed { deadline } else { reported };
+        reported = if has_moved { deadline } else { reported };
         tokio::select! {
             signal = signals.next() => {
                 group.signal(signal);
