@@ -52,10 +52,10 @@ func (g growingKeyspace) grow(shardCount uint32) {
 	g.awaitRoute("the children to open", func(route *adminpb.Route) bool { return route.ReadyCount == shardCount })
 }
 
-// removeParents makes an erasure, which spares the test the ten minutes.
+// removeParents makes an erasure with a near deadline, which spares the test the ten minutes.
 func (g growingKeyspace) removeParents() {
 	check(g.t, errorOf(g.Put(g.ctx, "eu/erased", "")))
-	check(g.t, errorOf(g.Erase(g.ctx, concur.Erasure{Key: "eu/erased", Within: time.Hour})))
+	check(g.t, errorOf(g.Erase(g.ctx, concur.Erasure{Key: "eu/erased", Within: time.Minute})))
 	g.awaitRoute("the parents' removal", func(route *adminpb.Route) bool { return route.Growth == nil })
 }
 

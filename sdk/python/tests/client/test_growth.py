@@ -36,9 +36,9 @@ def grow(admin, name, shard_count):
 
 
 def remove_parents(admin, name):
-    """An erasure spares the test the ten minutes."""
+    """An erasure with a near deadline spares the test the ten minutes."""
     admin.keyspace(name).put("eu/erased", "")
-    admin.keyspace(name).erase("eu/erased", within=3600)
+    admin.keyspace(name).erase("eu/erased", within=60)
     wait_for("the parents' removal", lambda: not read_route(admin, name).get("growth"))
 
 
