@@ -58,6 +58,7 @@ impl Admin {
             );
         }
         self.warn_of_ended_growths(&plan, &survey.view);
+        self.warn_of_lost_shards(&plan, &survey.view);
         Ok(plan)
     }
 
@@ -133,6 +134,28 @@ impl Admin {
                      the keys are unavailable until they are copied",
                     keyspace.name
                 ));
+            }
+        }
+    }
+
+    /// Explains what becomes of a grown route's shards of which no copy survives.
+    fn warn_of_lost_shards(&self, plan: &RecoveryPlan, view: &ClusterView) {
+        let recovery_of = |name: &String| plan.namespaces.iter().find(|recovery| recovery.name == *name);
+        let routes = view.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
+        for growth in routes.filter_map(|route| route.growth.as_ref()).filter(|growth| growth.stage == GrowthStage::Switched) {
+            for child in &growth.children {
+                if recovery_of(child).is_some_and(|it| it.action == NamespaceAction::Recover && it.survivor.is_none()) {
+                    self.connector.warn(&format!(
+                        "no copy of {child} survives, so it gets its keys from its old shard, and all writes since the growth are lost. If \
+                         you have a later backup, first run `concur restore {child} --from BACKUP --yes`"
+                    ));
+                }
+            }
+            for parent in &growth.parents {
+                if recovery_of(parent).is_none() && view.namespace(parent).is_some_and(|shard| shard.outage.is_some()) {
+                    let command = format!("concur namespace remove {parent} --force");
+                    self.connector.warn(&format!("the old shard {parent} is lost, but no key depends on it; remove it with `{command}`"));
+                }
             }
         }
     }

@@ -37,7 +37,9 @@ pub fn plan_recovery(survey: &RecoverySurvey) -> RecoveryPlan {
     // An open cluster accepts no other request until its primary namespace serves.
     // A parent's recovery may cancel its growth, which removes the children without a quorum of theirs. So the parents come last.
     let is_cancelled = |name: &str| growth_of_child(survey, name).is_some_and(|growth| growth.stage == GrowthStage::Cancelling);
-    let mut namespaces = Vec::from_iter(survey.live_namespaces().filter(|namespace| !is_cancelled(&namespace.name)));
+    // No key depends on a parent whose children are open, so a lost one is removed instead of restored.
+    let is_dispensable = |name: &str| is_cancelled(name) || (survey.view.is_superseded_parent(name) && !has_copy(survey, name));
+    let mut namespaces = Vec::from_iter(survey.live_namespaces().filter(|namespace| !is_dispensable(&namespace.name)));
     namespaces.sort_by_key(|namespace| (!namespace.is_primary, growths(survey).any(|growth| growth.parents.contains(&namespace.name))));
     let mut is_blocked = false;
     for namespace in namespaces {
@@ -112,7 +114,7 @@ fn plan_namespace(survey: &RecoverySurvey, namespace: &NamespaceView) -> (Namesp
     }
 
     let Some(survivor) = &recovery.survivor else {
-        if growth_of_child(survey, &name).is_some() {
+        if can_import_again(survey, &name) {
             return (recovery, Some(RecoveryStep::RecoverNamespace { name, id: namespace.id, epoch: namespace.epoch, source: None }));
         }
         return (NamespaceRecovery { action: NamespaceAction::Restore, ..recovery }, None);
@@ -134,7 +136,19 @@ fn growths(survey: &RecoverySurvey) -> impl Iterator<Item = &GrowthView> {
     survey.view.keyspaces.iter().flat_map(|keyspace| &keyspace.routes).filter_map(|route| route.growth.as_ref())
 }
 
-/// The growth in which a shard can still get its keys from its parent.
+/// Whether a shard can get its keys from its parent. A closed one has no backup, so it also waits for the restore of a lost parent.
+fn can_import_again(survey: &RecoverySurvey, name: &str) -> bool {
+    let Some(growth) = growth_of_child(survey, name) else { return false };
+    let mut children = growth.children.iter().zip(growth.parents.iter().cycle()).enumerate();
+    children.any(|(index, (child, parent))| child == name && (has_copy(survey, parent) || !growth.is_child_open(index)))
+}
+
+fn has_copy(survey: &RecoverySurvey, name: &str) -> bool {
+    let listed = survey.live_namespaces().find(|namespace| namespace.name == name);
+    listed.is_some_and(|namespace| survey.best_replica(name).is_some() || survey.stopped_copy(namespace).is_some())
+}
+
+/// The growth in which a shard is a child.
 fn growth_of_child<'a>(survey: &'a RecoverySurvey, name: &str) -> Option<&'a GrowthView> {
     growths(survey).find(|growth| growth.children.iter().any(|child| child == name))
 }

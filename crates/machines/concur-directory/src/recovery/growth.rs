@@ -44,6 +44,14 @@ impl Directory {
         Ok(())
     }
 
+    /// Whether a child can get its keys from its parent. A closed one has no backup, so it also waits for the restore of a lost parent.
+    pub(super) fn can_import_again(&self, name: &str, availability: &Availability) -> bool {
+        let Some((growth, (route, index))) = self.growth_of(name).zip(self.route_of(name)) else { return false };
+        let parent = growth.parents.shard_name(&growth.keyspace, index % growth.parents.shard_count);
+        let Some((id, _)) = self.namespace(&parent).filter(|(_, parent)| parent.is_live()) else { return false };
+        route.id == growth.children.id && (!growth.has_opened() || !self.nodes_with_copy(id, availability).is_empty())
+    }
+
     /// The children that may get their keys from a successor of this namespace.
     pub(crate) fn importing_children(&self, name: &str) -> Vec<String> {
         match (self.growth_role(name), self.growth_of(name), self.route_of(name)) {

@@ -237,6 +237,30 @@ fn child_without_a_copy_is_recovered_from_its_parent() {
 }
 
 #[test]
+fn open_child_that_is_lost_with_its_parent_needs_its_own_backup() {
+    let mut growing = Growing::start();
+    growing.advance(ParentPhase::CaughtUp);
+    growing.advance(ParentPhase::Opened);
+    // The survey needs n0.
+    let mut pairs = growing.children.iter().zip(growing.parents.iter().cycle());
+    let (child, parent) = pairs.find(|(child, parent)| growing.voter(child) != "n0" && growing.voter(parent) != "n0").unwrap();
+    let lost_nodes = [growing.voter(child), growing.voter(parent)];
+    let lost = lost_nodes.each_ref().map(String::as_str);
+
+    let mut copy = Model::default();
+    copy.directory = growing.model.directory.clone();
+    let plan = plan_recovery(&survey(copy, &lost, &lost));
+    let action_of = |name: &String| plan.namespaces.iter().find(|namespace| namespace.name == *name).map(|namespace| namespace.action);
+    assert_eq!(action_of(child), Some(NamespaceAction::Restore));
+    assert_eq!(action_of(parent), None);
+
+    let request = DirectoryRequest::recover_namespace(child, None);
+    growing.model.availability.unreachable.extend(lost_nodes);
+    let error = growing.model.send(request).unwrap_err();
+    assert!(error.to_string().contains("concur restore"), "{error}");
+}
+
+#[test]
 fn switched_parent_is_restored_only_without_a_quorum() {
     let mut growing = Growing::start();
     growing.advance(ParentPhase::CaughtUp);

@@ -1,6 +1,6 @@
 //! Validates the orders to recover or restore a namespace, and to release its former copies.
 
-use super::{GrowthRole, RestoreRequest, SeedSource, Succession};
+use super::{RestoreRequest, SeedSource, Succession};
 use crate::placement::extensions::NamespaceNeeds;
 use crate::placement::planner::choose_voters;
 use crate::{
@@ -89,7 +89,7 @@ impl Directory {
         // A recovered directory may have missed the move to the named survivor.
         let unlisted = node.clone().filter(|node| groups.is_empty() && self.recovery.history.0 > 0 && self.is_running(node, availability));
         groups.extend(unlisted.is_some().then_some((predecessor, namespace)));
-        if groups.is_empty() && node.is_none() && self.growth_role(name) == Some(GrowthRole::Child) {
+        if groups.is_empty() && node.is_none() && self.can_import_again(name, availability) {
             return Ok(Some(self.begin_command(id, self.plan_lost_child(predecessor, wall_ms, environment)?, environment)));
         }
         let Some((group, copied)) = groups.into_iter().max_by_key(|(_, group)| group.configuration.history) else {
