@@ -174,7 +174,7 @@ fn assert_refusals(cluster: &Cluster, moved: &str) {
     cluster.cli().command("diff desired.toml").assert_fails_with(6, &["warning: Raft orders", "C051"]);
 
     // The first error is in the file alone, and the second only on this cluster.
-    for (valid, invalid) in [("share = 2", "share = \"two\""), ("shards = 2", "shards = 4")] {
+    for (valid, invalid) in [("share = 2", "share = \"two\""), ("shards = 2", "shards = 3")] {
         let line_number = moved.lines().position(|line| line == valid).unwrap() + 1;
         write_file(cluster, &moved.replace(valid, invalid));
         apply(consent).assert_fails_with(3, &[&format!(" at {line_number}:")]);
